@@ -67,10 +67,10 @@ join_background() {
   return "$status"
 }
 
-# cannot_run WHAT WHY: the only way to leave a check out. CI may lack a Kubernetes cluster and the advisory database,
-# and nothing else.
+# cannot_run WHAT WHY: the only way to leave a check out. CI may lack a Kubernetes cluster, the advisory database
+# and the repository's history, and nothing else.
 cannot_run() {
-  case "${CI:-}:$1" in true:Kubernetes|true:advisories) ;; true:*) die "$1 cannot run here: $2";; esac
+  case "${CI:-}:$1" in true:Kubernetes|true:advisories|'true:the last release') ;; true:*) die "$1 cannot run here: $2";; esac
   printf '%-28s %s\n' "$1" "$2" >>"${FUSEFS_NOT_RUN:-/dev/stdout}"
 }
 

@@ -18,9 +18,7 @@ tool_source() {
     minio)         echo "go github.com/minio/minio@v0.0.0-20260212201848-7aac2a2c5b7c minio-server=2025.01.20.14.49.07";;
     mc)            echo "go github.com/minio/mc@v0.0.0-20250313080218-cf909e1063a9 minio-client=2025.08.13.08.35.41";;
     rclone)        echo "go github.com/rclone/rclone@v1.73.3 rclone=1.73.3";;
-    fusefs-12efeeca) echo "release 12efeeca";;
-    fusefs-9895f1cd) echo "release 9895f1cd+s3";;
-    fusefs-c150cddf) echo "release c150cddf+s3,zstd";;
+    fusefs-b7cace5d) echo "release b7cace5d";;
     *) die "no such tool: $1";;
   esac
 }
@@ -31,19 +29,20 @@ conda_install() { # conda_install NAME PACKAGE: into $FUSEFS_TOOLS/conda/NAME
   micromamba create --quiet --yes --prefix "$FUSEFS_TOOLS/conda/$1" --override-channels --channel conda-forge "$2" >/dev/null
 }
 
-# build_release COMMIT[+FEATURES] PROGRAM: an earlier release of fusefs, from this repository's history. Without the
-# feature s3 it has only file stores.
+# build_release COMMIT PROGRAM: an earlier release of fusefs with its test hooks, from this repository's history. It shares
+# the tests' dependencies: the same packages are selected, and only its own crates are compiled, without optimisation.
 build_release() {
-  local commit features
-  IFS=+ read -r commit features <<<"$1"
-  local source="$FUSEFS_TOOLS/build/source"
-  git cat-file -e "$commit^{commit}" || die "this clone lacks release $commit; run: git fetch --unshallow"
+  local source="$FUSEFS_TOOLS/build/source" crate unoptimised=()
+  git cat-file -e "$1^{commit}" || die "this clone lacks release $1; run: git fetch --unshallow"
   rm -rf "$source"; mkdir -p "$source"
-  # At the same path and with new times, or cargo would reuse the crates of another release in this target directory.
-  git archive "$commit" | tar -x --touch -C "$source"
-  CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo build --quiet --locked \
-    --manifest-path "$source/Cargo.toml" --target-dir "$FUSEFS_TOOLS/build" -p fusefs-cli --no-default-features --features "$features"
-  mv "$FUSEFS_TOOLS/build/debug/fusefs" "$2"
+  git archive "$1" | tar -x --touch -C "$source"
+  for crate in "$source"/{libs/*,proto,metanode,fuse-client}; do
+    unoptimised+=(--config "profile.dev.package.fusefs-${crate##*/}.opt-level=0")
+  done
+  # Cargo tells the crates of two checkouts apart only by the path of their .cargo/rustc-for-tests, so it runs in there.
+  (export CARGO_BUILD_BUILD_DIR="$PWD/target"; cd "$source"
+    CARGO_INCREMENTAL=0 cargo build --quiet --locked "${unoptimised[@]}" -p fusefs-cli -p fusefs-chaos-tests --bin fusefs --test it)
+  cp "$source/target/debug/fusefs" "$2"
 }
 
 # need_tools NAME ...: installs those that are missing or have another version, and puts them first in PATH.

@@ -6,6 +6,7 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
+        with: { fetch-depth: 0 } # tests build the last release
       - uses: actions/setup-go@v5
         with: { go-version: stable }
       # The runners have no micromamba, so they compile every pinned tool. The scripts replace a tool whose version has changed.

@@ -21,7 +21,7 @@ jobs:
     timeout-minutes: 300
     steps:
       - uses: actions/checkout@v4
-        with: { fetch-depth: 0 } # tests build earlier releases
+        with: { fetch-depth: 0 } # tests build the last release
       - run: git config --global --add safe.directory "$PWD"
       - run: ${{ matrix.command }}
         env: { CARGO_INCREMENTAL: "0" }

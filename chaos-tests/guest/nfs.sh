@@ -40,7 +40,7 @@ if [ "$(uname -s)" = Linux ]; then
   chmod 6777 "$point/set-id"
   truncate -s 2 "$point/set-id"
   [ "$(stat -c %a "$point/set-id")" = 6777 ] || fail "root's truncation clears the set-id bits"
-  # MNT of the export that every user can see: MNT3ERR_ACCES, and no answer at all for a port that any user can bind.
+  # MNT of the export that every user can see: MNT3ERR_ACCES, and no reply at all for a port that any user can bind.
   read -r export server <<<"$(sed -n 's/^\(127[0-9.]*\):\([^ ]*\) .*,port=\([0-9]*\).*/\2 \1:\3/p' /proc/mounts)"
   mnt() { perl -MIO::Socket::INET -e '
     my $socket = IO::Socket::INET->new(PeerAddr => $ARGV[1], LocalPort => $ARGV[2]) or die;

@@ -21,7 +21,7 @@ pub const MISSING: &str = "a capture needs root and tcpdump, which `scripts/test
 
 /// The kernel's room for packets that tcpdump has not taken yet, in KiB.
 const BUFFER_KIB: &str = "65536";
-/// The last words of a capture. Every server answers them in plain text.
+/// The request that ends a capture. Every server replies to it in plain text.
 const LAST_WORDS: &[u8] = b"GET /healthz?the-capture-ends HTTP/1.1\r\n\r\n";
 /// Bytes at the head of a pcap file, of each packet in it, and of the Ethernet frame that loopback pretends.
 const FILE_HEAD: usize = 24;

@@ -9,14 +9,14 @@ use fusefs_types::{
     auth::ClusterToken,
     cluster::{AccessMode, MasterCall, MasterReply, PublishSpec, SessionGrant, SessionRequest},
     ids::{Incarnation, MountId},
-    ops::Envelope,
+    ops::{Envelope, FEATURE_LEVEL},
 };
 
-/// See the module. It talks to the first master, which has to lead.
+/// A malicious client that speaks the real protocol. It talks to the first master, which has to be the leader.
 pub struct Intruder {
     /// Its connections.
     pub transport: GrpcTransport,
-    /// The cluster token, for what the test itself asks.
+    /// The cluster token, for the test's own requests.
     pub cluster: Bytes,
     master: String,
 }
@@ -29,11 +29,16 @@ impl Intruder {
         Ok(Intruder { transport: GrpcTransport::new(), cluster, master })
     }
 
-    /// Asks the master with this credential, once.
+    /// Sends a request to the master with this credential, once.
     pub async fn ask(&self, credential: &Bytes, call: MasterCall) -> Result<MasterReply, FsError> {
-        let envelope = Envelope { credential: credential.clone(), deadline_ms: 15_000, ..Envelope::default() };
-        let answer = self.transport.master(&self.master, envelope, &call).await;
-        answer.map_err(|e| e.error)?.map_err(|refusal| refusal.error)
+        let envelope = Envelope {
+            credential: credential.clone(),
+            deadline_ms: 15_000,
+            feature_level: FEATURE_LEVEL,
+            ..Envelope::default()
+        };
+        let reply = self.transport.master(&self.master, envelope, &call).await;
+        reply.map_err(|e| e.error)?.map_err(|refusal| refusal.error)
     }
 
     /// A mount token for a volume, and its attach generation.

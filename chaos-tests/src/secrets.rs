@@ -3,7 +3,7 @@
 use crate::stack::eventually;
 use anyhow::{Context, Result, bail};
 use fusefs_local_cluster::ClusterDir;
-use fusefs_wire::{WireStream, Wires};
+use fusefs_wire::{Networking, WireStream};
 use std::{
     fs::{self, Permissions},
     os::unix::fs::PermissionsExt,
@@ -28,21 +28,21 @@ pub fn give_keys(file: &Path, user: &str, secret: &str) -> Result<()> {
 
 /// Makes a new certificate, and waits until every server shows it. `meanwhile` is called when the files are there.
 pub fn renew_certificate(dir: &ClusterDir, meanwhile: impl FnOnce() -> Result<()>) -> Result<()> {
-    let wires = Wires::beside(Some(&dir.token_file()), false);
+    let networking = Networking::beside(Some(&dir.token_file()), false);
     let servers = [dir.master_addrs(), dir.metanode_addrs()].concat();
-    let before = servers.iter().map(|server| shown(&wires, server)).collect::<Result<Vec<_>>>()?;
+    let before = servers.iter().map(|server| shown(&networking, server)).collect::<Result<Vec<_>>>()?;
     fusefs_wire::renew(dir.root())?;
     meanwhile()?;
     for (server, before) in servers.iter().zip(&before) {
-        eventually(SOON, || Ok(shown(&wires, server)? != *before)).with_context(|| server.clone())?;
+        eventually(SOON, || Ok(shown(&networking, server)? != *before)).with_context(|| server.clone())?;
     }
     Ok(())
 }
 
 /// The certificate that a server shows.
-fn shown(wires: &Wires, server: &str) -> Result<Vec<u8>> {
+fn shown(networking: &Networking, server: &str) -> Result<Vec<u8>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let stream = runtime.block_on(wires.connect(server, SOON)).with_context(|| server.to_owned())?;
+    let stream = runtime.block_on(networking.connect(server, SOON)).with_context(|| server.to_owned())?;
     let WireStream::Tls(tls) = &stream else { bail!("{server} speaks plain text") };
     let certificates = tls.get_ref().1.peer_certificates().context("no certificate")?;
     Ok(certificates[0].to_vec())

@@ -33,7 +33,7 @@ pub struct Shell(Arc<Mutex<Running>>);
 #[derive(Debug)]
 struct Running {
     shell: Child,
-    answers: BufReader<ChildStdout>,
+    replies: BufReader<ChildStdout>,
 }
 
 impl Shell {
@@ -48,8 +48,8 @@ impl Shell {
             .stdout(Stdio::piped())
             .spawn()
             .context("starting sh")?;
-        let answers = BufReader::new(shell.stdout.take().context("sh has no output")?);
-        Ok(Shell(Arc::new(Mutex::new(Running { shell, answers }))))
+        let replies = BufReader::new(shell.stdout.take().context("sh has no output")?);
+        Ok(Shell(Arc::new(Mutex::new(Running { shell, replies }))))
     }
 
     /// Runs a line of commands, whose output ends with a newline; returns the output and whether the line succeeded.
@@ -60,7 +60,7 @@ impl Shell {
         let mut all = String::new();
         loop {
             let begin = all.len();
-            ensure!(running.answers.read_line(&mut all)? > 0, "sh has ended: {all}");
+            ensure!(running.replies.read_line(&mut all)? > 0, "sh has ended: {all}");
             if let Some(status) = all[begin..].strip_prefix(Self::END) {
                 let done = status.trim_end() == "0";
                 all.truncate(begin);

@@ -32,8 +32,8 @@ pub const METRICS_TOKEN: &str = "a-token-that-reads-metrics";
 
 /// Journal of a supervised mount: small, so that tests meet its limits.
 const TEST_JOURNAL_MIB: &str = "32";
-/// Option of a mount that answers changes of names by itself.
-/// What a metanode logs when such an answer was wrong (`metanode/src/serve/answered.rs`).
+/// What a metanode logs when a mount's local reply to a write-behind operation was wrong
+/// (`metanode/src/serve/write_behind.rs`).
 const OTHERWISE: &str = "this client has answered otherwise than we do";
 /// A mount has a client within this time.
 const CLIENT_WITHIN: Duration = Duration::from_secs(20);
@@ -69,7 +69,7 @@ pub struct MountedClient {
 }
 
 /// The `fusefs` binary: `FUSEFS_BIN`, or beside the test binary's folder. The latter must have the test hooks: without
-/// them nothing that a test plants has an effect.
+/// them nothing that a test injects has an effect.
 pub fn program() -> Result<PathBuf> {
     if let Ok(path) = std::env::var("FUSEFS_BIN") {
         return Ok(path.into());
@@ -83,10 +83,21 @@ pub fn program() -> Result<PathBuf> {
     Ok(path)
 }
 
+/// The binary of the last release, which `scripts/test` builds from the repository's history.
+pub fn last_release() -> Result<PathBuf> {
+    let tools = std::env::var_os("FUSEFS_TOOLS").context("FUSEFS_TOOLS is not set; run this through scripts/test")?;
+    Ok(Path::new(&tools).join("bin/fusefs-b7cace5d"))
+}
+
 /// Scratch space on a real disk (tmpfs would make fsync free).
 pub fn scratch() -> Result<tempfile::TempDir> {
     let base = std::env::var("FUSEFS_TEST_DIR").map_or_else(|_| PathBuf::from("/var/tmp"), PathBuf::from);
     Ok(tempfile::Builder::new().prefix("fusefs-test-").tempdir_in(base)?)
+}
+
+/// Space for a disk cache. A cache takes nothing on a disk that is five sixths full, as this machine's may be.
+pub fn cache_space() -> Result<tempfile::TempDir> {
+    Ok(tempfile::Builder::new().prefix("fusefs-test-").tempdir_in("/dev/shm")?)
 }
 
 impl Stack {
@@ -117,6 +128,21 @@ impl Stack {
         prepare: impl FnOnce(&ClusterDir) -> Result<()>,
         front: impl FnOnce(&str) -> Result<String>,
     ) -> Result<Stack> {
+        Stack::launch(program()?, shape, env, prepare, front)
+    }
+
+    /// Like [`Stack::start_with`], but servers, mounts and commands run this binary instead of the one under test.
+    pub fn start_program(program: &Path, shape: Shape, env: &[(&str, &str)]) -> Result<Stack> {
+        Stack::launch(program.into(), shape, env, |_| Ok(()), |s3| Ok(s3.to_owned()))
+    }
+
+    fn launch(
+        program: PathBuf,
+        shape: Shape,
+        env: &[(&str, &str)],
+        prepare: impl FnOnce(&ClusterDir) -> Result<()>,
+        front: impl FnOnce(&str) -> Result<String>,
+    ) -> Result<Stack> {
         let tmp = scratch()?;
         let dir = ClusterDir::open(&tmp.path().join("cluster"), shape)?;
         prepare(&dir)?;
@@ -129,7 +155,6 @@ impl Stack {
         let monitoring = tmp.path().join("metrics-token");
         std::fs::write(&monitoring, METRICS_TOKEN)?;
         all.push(("FUSEFS_METRICS_TOKEN_FILE".into(), monitoring.display().to_string()));
-        let program = program()?;
         let ProcessCluster { masters, metanodes } = ProcessCluster::new(&dir, &program, &all)?;
         let known = |children: Vec<Child>, who: fn(usize) -> End| {
             children.into_iter().enumerate().map(|(i, child)| grouped(child, who(i))).collect()
@@ -195,8 +220,8 @@ impl Stack {
         Ok(String::from_utf8_lossy(&self.fusefs_raw(&["status"])?.stdout).into_owned())
     }
 
-    /// What mounts had answered by themselves and the partitions otherwise, in the words of the metanodes' logs.
-    pub fn answered_otherwise(&self) -> Vec<String> {
+    /// The metanodes' log lines about write-behind operations for which a partition's reply differed from the mount's.
+    pub fn differing_replies(&self) -> Vec<String> {
         let mut out = Vec::new();
         for node in &self.servers.metanodes {
             // A long log starts over.
@@ -239,6 +264,11 @@ impl Stack {
     /// The binary under test.
     pub fn program(&self) -> &Path {
         &self.program
+    }
+
+    /// Commands and new mounts run this binary from now on.
+    pub fn set_program(&mut self, program: &Path) {
+        self.program = program.into();
     }
 
     fn mount_as(&mut self, volume: &str, options: &[&str], env: &[(&str, &str)], supervised: bool) -> Result<usize> {
@@ -340,7 +370,11 @@ impl MountedClient {
     /// Sends a signal to these processes of a mount, all three of which must run: SIGSTOP freezes it, as a paused
     /// machine or container does.
     pub fn signal(processes: &Processes, signal: Signal) -> Result<()> {
-        for pid in [processes.supervisor, processes.keeper, processes.client] {
+        let mut all = [processes.supervisor, processes.keeper, processes.client];
+        if signal == Signal::SIGKILL {
+            all.reverse(); // the kernel continues a stopped process whose group is orphaned by its parent's death
+        }
+        for pid in all {
             send_signal(Pid::from_raw(pid.context("a process of the mount is missing")? as i32), signal)?;
         }
         Ok(())
@@ -424,6 +458,6 @@ pub fn eventually(limit: Duration, mut check: impl FnMut() -> Result<bool>) -> R
 mod tests {
     #[test]
     fn metanodes_log_wrong_answers_in_these_words() {
-        assert!(include_str!("../../metanode/src/serve/answered.rs").contains(super::OTHERWISE));
+        assert!(include_str!("../../metanode/src/serve/write_behind.rs").contains(super::OTHERWISE));
     }
 }

@@ -1,5 +1,5 @@
-//! Wires that a test cuts: iptables drops packets in a network namespace of the test's own. So no other traffic is
-//! touched, and no cut outlives the test's last process, however that ends.
+//! Network links that a test breaks: iptables drops packets in a network namespace of the test's own. So no other
+//! traffic is touched, and no link stays broken after the test's last process, however that ends.
 //!
 //! On loopback all processes have the same address. A server is known by its port, the sender of a request by the
 //! primary group of its process ([`grouped`]). What a process still had to send when it closed a connection belongs to
@@ -24,7 +24,7 @@ const MASTERS: u32 = 64_100;
 /// Primary group of metanode 0; the next metanodes have the next numbers.
 const METANODES: u32 = 64_200;
 
-/// Says that this test is alone in its network namespace, and so may cut wires.
+/// Says that this test is alone in its network namespace, and so may break links.
 #[derive(Clone, Copy, Debug)]
 pub struct Network(());
 
@@ -56,7 +56,7 @@ impl Network {
     }
 }
 
-/// One end of a wire.
+/// One end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     /// Any process.
@@ -82,16 +82,16 @@ impl End {
     }
 }
 
-/// What the first end sends to the second. One of them is a server. If the second end is any process, it is what the
-/// server answers.
+/// What the first end sends to the second. One of them is a server. If the second end is any process, it is the
+/// server's replies.
 pub type Wire = (End, End);
 
-/// The server at a wire.
+/// The server on a link.
 pub fn server((from, to): Wire) -> End {
     if to == End::Everybody { from } else { to }
 }
 
-/// Gives a child the primary group by which its packets are known as those of `who`, if this test can cut wires.
+/// Gives a child the primary group by which its packets are known as those of `who`, if this test can break links.
 pub fn grouped(child: Child, who: End) -> Child {
     match who.group().filter(|_| Network::here().is_some()) {
         Some(gid) => child.group(gid),
@@ -99,7 +99,7 @@ pub fn grouped(child: Child, who: End) -> Child {
     }
 }
 
-/// The wires of a deployment.
+/// The network links of a deployment.
 #[derive(Clone, Debug)]
 pub struct Wires {
     masters: Vec<String>,
@@ -109,7 +109,7 @@ pub struct Wires {
 }
 
 impl Wires {
-    /// All wires of a deployment, which runs in the test's own network. `store`: `host:port` of the object store, or of
+    /// All links of a deployment, which runs in the test's own network. `store`: `host:port` of the object store, or of
     /// what stands before it. To be made before the test's own process opens files of a mount.
     pub fn new(_: Network, dir: &ClusterDir, store: &str) -> Result<Wires> {
         let (masters, metanodes) = (dir.master_addrs(), dir.metanode_addrs());
@@ -133,7 +133,7 @@ impl Wires {
         addr.map(String::as_str).with_context(|| format!("{server:?} listens nowhere"))
     }
 
-    /// Cuts these wires until the returned `Cut` is dropped. One at a time: dropping it removes all rules.
+    /// Breaks these links until the returned `Cut` is dropped. One at a time: dropping it removes all rules.
     pub fn cut(&self, wires: &[Wire]) -> Result<Cut> {
         let cut = Cut(self.shell.clone());
         for (from, to) in wires {
@@ -158,7 +158,7 @@ impl Wires {
     }
 }
 
-/// Wires that are cut until this is dropped.
+/// Links that are broken until this is dropped.
 #[derive(Debug)]
 pub struct Cut(Shell);
 

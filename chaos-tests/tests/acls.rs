@@ -1,4 +1,4 @@
-//! Access control lists and flags of chattr(1) with the programs that people use, on two mounts of a volume.
+//! Access control lists and flags of chattr(1) with the programs that users run, on two mounts of a volume.
 
 #![cfg(target_os = "linux")]
 

@@ -6,6 +6,7 @@ mod copies;
 mod deleted;
 pub mod imported;
 mod mishaps;
+mod ownership;
 mod reading;
 mod snapshots;
 
@@ -209,6 +210,7 @@ fn load(dir: &Path, done: &AtomicUsize, stop: &AtomicBool) -> Result<()> {
 
 /// Checks: PROTOCOL 90, 91; SEMANTICS backups.
 #[test]
+#[ignore = "full: repeats a smoke test under load"]
 fn all_but_the_bucket_is_erased_under_load_and_restored() -> Result<()> {
     let (mut stack, gate) = start_far(Shape { masters: 3, metanodes: 3 }, ENV)?;
     run(&stack, "volume create work --partitions 3")?;
@@ -323,13 +325,13 @@ fn a_cluster_whose_store_was_taken_over_deletes_nothing_of_it() -> Result<()> {
     let mut new = Stack::start_with(ONE, &keys)?;
     run(&new, &format!("backup restore taken {} --yes --force", url(&old)))?;
     let objects = old.objects()?;
-    let has_noticed = || Ok(old.status()?.contains("has taken over store main"));
     match fs::remove_dir_all(old.at(mount).join("d1")) {
-        // A backup that was due has found the new marker first, and that ends the mounts (PROTOCOL 90).
-        Err(e) if e.kind() == std::io::ErrorKind::StaleNetworkFileHandle => ensure!(has_noticed()?, "{e}"),
+        // A metanode or a master has found the new marker first, and that ends the mounts (PROTOCOL 90).
+        Err(e) if e.kind() == std::io::ErrorKind::StaleNetworkFileHandle => {}
         removed => removed?,
     }
-    eventually(SOON, has_noticed)?;
+    let notices = ["has taken over store main", "has restored from this store"];
+    eventually(SOON, || old.status().map(|status| notices.iter().any(|notice| status.contains(notice))))?;
     run(&old, "snapshot delete last")?;
     run(&old, "volume delete work --force --yes")?;
     ensure_volume(&mut new, "work", &tree)?;

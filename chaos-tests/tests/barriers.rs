@@ -8,7 +8,6 @@ use fusefs_chaos_tests::{
         driver::{Driver, Staged},
         process::{Rig, Runtime},
     },
-    replay::mounted::metric,
     shell::sh,
     stack::{MountedClient, Stack, eventually, is_mounted, program, scratch},
     users::{UserMachine, text},
@@ -36,7 +35,7 @@ use std::{
 };
 
 const SOON: Duration = Duration::from_secs(60);
-/// While no metanode answers, the way to a directory must need no RPC.
+/// While no metanode responds, the path to a directory must need no RPC.
 const OPTIONS: &[&str] = &["--no-protect", "--attr-validity", "60000"];
 /// Changes in a row, well beyond those that earn a delegation.
 const BURST: usize = 64;
@@ -75,12 +74,25 @@ fn pending_rename(stack: &Stack, root: &Path) -> Result<PathBuf> {
     bail!("no rename was acknowledged without a partition")
 }
 
+/// Checks: SEMANTICS bursts.
+#[test]
+fn a_file_server_s_change_is_committed_before_it_is_confirmed() -> Result<()> {
+    let stack = stack()?;
+    let pending = stack.at(0).join(pending_rename(&stack, stack.at(0))?);
+    let (tx, rx) = mpsc::channel();
+    let rename = move || tx.send(fs::rename(&pending, pending.with_extension("served")));
+    std::thread::Builder::new().name("nfsd".into()).spawn(rename)?;
+    let early = rx.recv_timeout(UNDELEGATED);
+    stack.servers.metanodes[0].signal(Signal::SIGCONT)?;
+    ensure!(early.is_err(), "the rename has returned while the metanode was stopped: {early:?}");
+    Ok(rx.recv_timeout(SOON)??)
+}
+
 /// A script that makes `/sbin` a directory with the links of the manual. For a mount namespace of the test only.
 fn install_helper(dir: &Path, program: &Path) -> Result<String> {
     let sbin = dir.join("sbin");
     fs::create_dir(&sbin)?;
     symlink(program, sbin.join("umount.fuse.fusefs"))?;
-    symlink("umount.fuse.fusefs", sbin.join("umount.fuse"))?;
     Ok(format!("mount --bind '{}' /sbin", sbin.display()))
 }
 
@@ -106,7 +118,7 @@ fn umount(options: &[&str], point: &Path) -> Result<(Option<i32>, String)> {
 fn umount_returns_when_pending_changes_are_in_the_volume() -> Result<()> {
     let _helper = with_helper()?;
     let mut stack = stack()?;
-    // Without an option umount(8) looks for `umount.fuse`; with -c, as systemd runs it, for `umount.fuse.fusefs`.
+    // Without an option umount(8) finds the helper only through its table of mount options. systemd gives -c.
     for (n, options) in [&[][..], &["-c"]].into_iter().enumerate() {
         let point = stack.at(n).to_owned();
         fs::create_dir(point.join(n.to_string()))?;
@@ -130,6 +142,38 @@ fn umount_returns_when_pending_changes_are_in_the_volume() -> Result<()> {
 
 /// Checks: SEMANTICS unmounting.
 #[test]
+fn umount_of_a_dead_mount_fails_if_its_journal_has_changes() -> Result<()> {
+    let _helper = with_helper()?;
+    let stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
+    stack.fusefs(&["volume", "create", "home"])?;
+    for (name, is_own_command) in [("plain", false), ("own", true)] {
+        let point = stack.tmp().join(name);
+        let path = point.display().to_string();
+        fs::create_dir(&point)?;
+        stack.fusefs(&[&["mount", "--background", "home", &path], OPTIONS].concat())?;
+        let runtime = fusefs_mount_host::dirs::find(&point).pop().context("no mount")?;
+        let processes = fusefs_mount_host::control::processes(&runtime);
+        fs::create_dir(point.join(name))?;
+        pending_rename(&stack, &point.join(name))?;
+        for signal in [Signal::SIGSTOP, Signal::SIGKILL] {
+            MountedClient::signal(&processes, signal)?;
+        }
+        eventually(SOON, || Ok(!fusefs_mount_host::dirs::left_journals(&point).is_empty()))?;
+        eventually(SOON, || Ok(fusefs_mount_host::dirs::find(&point).is_empty()))?;
+        stack.servers.metanodes[0].signal(Signal::SIGCONT)?;
+        let out = if is_own_command {
+            stack.fusefs_raw(&["umount", &path])?
+        } else {
+            Command::new("umount").arg(&point).output()?
+        };
+        ensure!(!out.status.success() && text(&out).contains("fusefs journal list /"), "{name}: {}", text(&out));
+        ensure!(!is_mounted(&point), "{name}: it is still mounted");
+    }
+    Ok(())
+}
+
+/// Checks: SEMANTICS unmounting.
+#[test]
 fn umount_fails_and_names_the_journal_when_the_flush_fails() -> Result<()> {
     let _helper = with_helper()?;
     let mut stack = stack()?;
@@ -142,7 +186,7 @@ fn umount_fails_and_names_the_journal_when_the_flush_fails() -> Result<()> {
     stack.servers.metanodes[0].start()?;
     stack.servers.metanodes[0].wait_http("/readyz")?;
     stack.fusefs(&["session", "end", session, "--force", "--yes"])?;
-    // Another mount gets into the directory when the partition has heard of that.
+    // Another mount gets into the directory when the partition has learned of that.
     let other = stack.mount_supervised("home", OPTIONS, &[])?;
     for dir in fs::read_dir(stack.at(other).join("a/b"))? {
         fs::create_dir(dir?.path().join("other"))?;
@@ -173,7 +217,7 @@ fn the_umount_helper_keeps_the_options_and_errors_of_umount() -> Result<()> {
     ensure!(umount(&["-l"], point)? == (Some(0), String::new()) && !is_mounted(point), "-l");
     drop(open);
 
-    // The FUSE mount of another program, whose server never answers.
+    // The FUSE mount of another program, whose server never replies.
     let device = File::options().read(true).write(true).open("/dev/fuse")?;
     let data = format!("fd={},rootmode=40755,user_id=0,group_id=0", device.as_raw_fd());
     mount(Some("other"), &copy, Some("fuse.other"), MsFlags::empty(), Some(data.as_str()))?;
@@ -249,8 +293,6 @@ fn other_mounts_do_not_wait_for_a_fuse_pod_that_was_terminated() -> Result<()> {
     let removed = rx.recv_timeout(SOON);
     signal(pod.mountd, Signal::SIGCONT)?;
     removed.context("the other mount waits for the pod")?.context("the rename was not committed")?;
-    let revoked = metric(&rig.stack.dir.metanode_addrs()[0], "fusefs_delegations_revoked_total")?;
-    ensure!(revoked == 0, "the pod has not returned its delegation");
     Ok(())
 }
 

@@ -33,6 +33,7 @@ mod masters;
 mod mount;
 mod name_servers;
 mod narrow_link;
+mod no_space;
 mod odd;
 mod operator;
 mod outage;

@@ -2,10 +2,14 @@
 
 #![cfg(target_os = "linux")]
 
+pub mod clocks;
 mod closes;
+mod exact;
+mod followers;
 mod growth;
 mod removed;
 mod renames;
+mod shared_memory;
 mod truncations;
 
 use anyhow::{Context, Result, ensure};

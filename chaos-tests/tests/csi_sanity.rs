@@ -63,7 +63,7 @@ enum Needs {
     Controller(Can),
     Plugin(Service),
     /// None: the suite runs the spec only with a flag, for drivers whose controller counts a node's volumes. Ours
-    /// leaves that to the scheduler, which knows NodeGetInfo's answer.
+    /// leaves that to the scheduler, which knows NodeGetInfo's reply.
     Flag,
     /// One that is newer than our copy of the interface, so the driver cannot advertise it.
     Newer,
@@ -368,7 +368,7 @@ async fn forward(request: Request<Incoming>, plugin: PathBuf, gate: Arc<Gate>) -
     let (mut sender, connection) = client::conn::http2::handshake(TokioExecutor::new(), stream).await?;
     let connection = tokio::spawn(connection);
     let (head, body) = sender.send_request(Request::from_parts(head, body)).await?.into_parts();
-    // An answer may be headers alone, with the status in them.
+    // A response may be headers alone, with the status in them.
     let body = if body.is_end_stream() { Answer::Left(Empty::new()) } else { Answer::Right(body.collect().await?) };
     connection.abort();
     gate.served.fetch_add(1, Relaxed);
@@ -420,9 +420,12 @@ async fn disturbed(rig: &mut Rig) -> Result<(Verdict, PathBuf, usize)> {
     Ok((verdict, log, count))
 }
 
-async fn both_passes(handed_over: bool) -> Result<()> {
+/// Starts the cluster and the plugins, and makes the first pass. Returns how many specs have passed.
+async fn undisturbed(handed_over: bool) -> Result<(Rig, Advertised, usize)> {
+    fusefs_chaos_tests::needs::root("a node plugin")?;
+    ensure!(find().is_some(), "csi-sanity is not installed: {INSTALL}");
     let begin = Instant::now();
-    let mut rig = tokio::task::block_in_place(|| Rig::start(handed_over))?;
+    let rig = tokio::task::block_in_place(|| Rig::start(handed_over))?;
     let advertised = Advertised::ask(&rig).await?;
     println!("stack and plugins: {:.1} s", begin.elapsed().as_secs_f32());
 
@@ -432,8 +435,12 @@ async fn both_passes(handed_over: bool) -> Result<()> {
     verdict.check(&advertised, &log)?;
     tokio::task::block_in_place(|| rig.ensure_clean())?;
     println!("undisturbed: {} specs passed in {:.1} s", verdict.passed, begin.elapsed().as_secs_f32());
+    Ok((rig, advertised, verdict.passed))
+}
 
-    let (begin, calm) = (Instant::now(), verdict.passed);
+async fn both_passes(handed_over: bool) -> Result<()> {
+    let (mut rig, advertised, calm) = undisturbed(handed_over).await?;
+    let begin = Instant::now();
     let (verdict, log, kills) = disturbed(&mut rig).await?;
     verdict.check(&advertised, &log)?;
     ensure!(verdict.passed == calm, "{} specs passed, {calm} without kills", verdict.passed);
@@ -446,8 +453,15 @@ async fn both_passes(handed_over: bool) -> Result<()> {
 
 /// Checks: SEMANTICS csi.
 #[tokio::test(flavor = "multi_thread")]
+async fn every_spec_of_what_we_offer_passes() -> Result<()> {
+    undisturbed(false).await.map(drop)
+}
+
+/// Checks: SEMANTICS csi.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full: repeats csi-sanity with kills"]
 async fn every_spec_of_what_we_offer_passes_also_when_the_plugins_are_killed() -> Result<()> {
-    passes(false).await
+    both_passes(false).await
 }
 
 /// The node plugin mounts, hands the mounts over, and finds them again after each kill.
@@ -455,16 +469,10 @@ async fn every_spec_of_what_we_offer_passes_also_when_the_plugins_are_killed() -
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full: repeats csi-sanity with the other runtime"]
 async fn every_spec_passes_with_mounts_that_are_handed_over() -> Result<()> {
-    passes(true).await
+    both_passes(true).await
 }
 
-async fn passes(handed_over: bool) -> Result<()> {
-    fusefs_chaos_tests::needs::root("a node plugin")?;
-    ensure!(find().is_some(), "csi-sanity is not installed: {INSTALL}");
-    both_passes(handed_over).await
-}
-
-/// Publishes a volume with these attributes, again and again until the answer has the `wanted` code.
+/// Publishes a volume with these attributes, again and again until the reply has the `wanted` code.
 fn publish(rig: &Rig, id: &str, attributes: &[(&str, &str)], wanted: Code) -> Result<()> {
     let request = ControllerPublishVolumeRequest {
         volume_id: id.into(),
@@ -479,8 +487,8 @@ fn publish(rig: &Rig, id: &str, attributes: &[(&str, &str)], wanted: Code) -> Re
     let runtime = tokio::runtime::Runtime::new()?;
     let call = async || {
         let channel = Endpoint::from_shared(format!("unix://{}", rig.controller.socket.display()))?.connect().await?;
-        let answer = ControllerClient::new(channel).controller_publish_volume(request.clone()).await;
-        ensure!(answer.as_ref().map_or_else(tonic::Status::code, |_| Code::Ok) == wanted, "{id}: {answer:?}");
+        let reply = ControllerClient::new(channel).controller_publish_volume(request.clone()).await;
+        ensure!(reply.as_ref().map_or_else(tonic::Status::code, |_| Code::Ok) == wanted, "{id}: {reply:?}");
         Ok(true)
     };
     eventually(Duration::from_secs(60), || runtime.block_on(call()))

@@ -19,7 +19,6 @@ use fusefs_chaos_tests::{
 };
 use fusefs_local_cluster::Shape;
 use fusefs_mount_host::control::Processes;
-use fusefs_types::limits::REVOKE_AFTER_MS;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::{
@@ -87,9 +86,9 @@ pub(crate) fn total(stack: &Stack, name: &str) -> Result<u64> {
     stack.dir.metanode_addrs().iter().map(|addr| metric(addr, name)).sum()
 }
 
-/// Partitions have had the results that applications were told, and the volume is sound.
+/// Partitions have had the results that were returned to applications, and the volume is sound.
 pub(crate) fn judge(stack: &Stack) -> Result<()> {
-    let otherwise = stack.answered_otherwise();
+    let otherwise = stack.differing_replies();
     ensure!(otherwise.is_empty(), "{otherwise:#?}");
     eventually(SOON, || stack.fusefs(&["fsck", "home"]).map(|_| true))
 }
@@ -204,7 +203,7 @@ fn a_tree_that_a_mount_makes_costs_fewer_calls_and_commits_with_delegations() ->
         all.push(costs(&stack, &mount, &archive)?);
         mount.stop()?;
     }
-    // A close waits for its file, but for the last mount. All else is told at most each 20 ms.
+    // A close waits for its file, but for the last mount. All else is sent at most every 20 ms.
     let rows = [("creates", 50), ("tar x", 75), ("rm -rf", 50)];
     compare_costs(&rows, &all[0], &all[1])?;
     println!("with --close journal:");
@@ -268,7 +267,7 @@ fn a_tree_that_an_earlier_mount_has_made_costs_fewer_calls_and_commits_with_dele
         ensure!(!top.join("tree").exists(), "{name}: the tree is still there");
         mount.stop()?;
     }
-    // Most calls of git are questions, and a busy machine asks more of them: an answer is valid for a second.
+    // Most calls of git are queries, and a busy machine sends more of them: a reply is valid for a second.
     compare_costs(&[("git checkout", 150), ("rm -rf", 50)], &all[0], &all[1])?;
     let (without, with) = (all[0][0], all[1][0]);
     ensure!(with.entries * 100 <= without.entries * 80, "git checkout saves no commits: {without:?}, {with:?}");
@@ -398,8 +397,8 @@ fn tar_and_rm_notice_nothing_when_the_client_is_killed_again_and_again() -> Resu
         ensure!(!top.exists(), "seed {seed}: {path} is still there");
         if round > 0 && kills.iter().zip(KILLS).all(|(made, wanted)| *made >= wanted) {
             let c = mount.counters()?;
-            println!("{kills:?} SIGKILLs, {} requests sent again, {} changes answered here", c.resent, c.answered);
-            ensure!(c.answered > 0, "the mount has answered nothing by itself");
+            println!("{kills:?} SIGKILLs, {} requests sent again, {} changes answered here", c.resent, c.write_behind);
+            ensure!(c.write_behind > 0, "the mount has answered nothing by itself");
             return judge(&stack);
         }
     }
@@ -444,7 +443,7 @@ fn names_in_time(dir: &Path) -> Result<(BTreeSet<String>, u64)> {
     Ok((found, (now_ns() - begun) / 1_000_000))
 }
 
-/// The names must be those after so many changes. The next one may have been made: its caller was not told.
+/// The names must be those after so many changes. The next one may have been made: its caller got no reply.
 fn compare(dir: &Path, changes: u64) -> Result<()> {
     let found = names(dir)?;
     if found == names_after(changes) || found == names_after(changes + 1) {
@@ -485,7 +484,7 @@ impl Changes {
         Ok(())
     }
 
-    /// Waits until a call gets no answer.
+    /// Waits until a call gets no reply.
     fn hang(&self) -> Result<()> {
         const LOOKS: u32 = 20;
         let (mut last, mut same) = (0, 0);
@@ -497,7 +496,7 @@ impl Changes {
         })
     }
 
-    /// Waits for the error. Returns how many changes were answered before.
+    /// Waits for the error. Returns how many changes were acknowledged before.
     fn end(self) -> Result<u64> {
         let error = self.worker.join().map_err(|_| anyhow::anyhow!("the application panicked"))?;
         let done = self.done.load(Relaxed);
@@ -518,7 +517,7 @@ pub(crate) fn leader(stack: &Stack, path: &Path) -> Result<usize> {
 
 /// Checks: PROTOCOL 60; SEMANTICS metadata-changes.
 #[test]
-fn what_was_answered_survives_its_leader_and_then_the_loss_of_everything() -> Result<()> {
+fn what_was_acknowledged_survives_its_leader_and_then_the_loss_of_everything() -> Result<()> {
     let mut stack = stack(3)?;
     stack.mount_supervised("home", DELEGATIONS, &[])?;
     let dir = own_directory(&stack, &stack.at(0).join("a/b"))?;
@@ -533,14 +532,14 @@ fn what_was_answered_survives_its_leader_and_then_the_loss_of_everything() -> Re
     application.go_on(300)?;
     let killed = stack.kill_everything();
     ensure!(killed == 4, "a mount, a master and two metanodes should have been killed, {killed} were");
-    let answered = application.end()?;
+    let write_behind = application.end()?;
     stack.restart_everything()?;
-    compare(&dir, answered)?;
+    compare(&dir, write_behind)?;
     judge(&stack)
 }
 
-/// Stops the metanodes, has `work` change names that no partition hears of, freezes mount 0, and starts them again.
-/// Returns the frozen processes.
+/// Stops the metanodes, has `work` make changes of names that no partition receives, freezes mount 0, and starts the
+/// metanodes again. Returns the frozen processes.
 fn freeze_with_pending_changes(stack: &mut Stack, work: impl FnOnce() -> Result<()>) -> Result<Processes> {
     let frozen = stack.clients[0].processes();
     for metanode in &mut stack.servers.metanodes {
@@ -560,7 +559,7 @@ fn freeze_with_pending_changes(stack: &mut Stack, work: impl FnOnce() -> Result<
 #[test]
 fn a_frozen_mount_loses_nothing_while_another_one_waits_for_its_directory() -> Result<()> {
     let mut stack = stack(1)?;
-    // While no metanode answers, the way to the directory must need no RPC.
+    // While no metanode responds, the path to the directory must need no RPC.
     stack.mount_supervised("home", &[DELEGATIONS, &["--attr-validity", "60000"]].concat(), &[])?;
     let other = stack.mount_supervised("home", DELEGATIONS, &[])?;
     let dir = own_directory(&stack, &stack.at(0).join("a/b"))?;
@@ -581,21 +580,20 @@ fn a_frozen_mount_loses_nothing_while_another_one_waits_for_its_directory() -> R
 
     waiter.join().map_err(|_| anyhow::anyhow!("the other mount's application panicked"))??;
     application.go_on(100)?;
-    ensure!(total(&stack, "fusefs_delegations_revoked_total")? == 0, "a delegation was revoked");
     ensure!(stack.clients[0].kill(), "the mount was not there");
-    let answered = application.end()?;
+    let write_behind = application.end()?;
     stack.clients[0].start()?;
-    eventually(SOON, || compare(&there, answered).map(|()| true))?;
+    eventually(SOON, || compare(&there, write_behind).map(|()| true))?;
     judge(&stack)
 }
 
-/// Mount `i` changes a directory of mount 0, and gets it without a revocation.
-fn changes_without_revocation(stack: &Stack, i: usize, dir: &Path) -> Result<()> {
+/// Mount `i` changes a directory of mount 0, which no session has to end for.
+fn changes_without_eviction(stack: &Stack, i: usize, dir: &Path) -> Result<()> {
     let name = stack.at(i).join(dir.strip_prefix(stack.at(0))?).join("second");
+    stack.fusefs(&["volume", "set", "home", "--evict-after", "off"])?;
     let waiter = std::thread::spawn(move || fs::create_dir(name));
     eventually(SOON, || Ok(waiter.is_finished())).context("the directory is not returned")?;
     waiter.join().map_err(|_| anyhow::anyhow!("the application panicked"))??;
-    ensure!(total(stack, "fusefs_delegations_revoked_total")? == 0, "the delegation was revoked, not returned");
     Ok(())
 }
 
@@ -612,7 +610,7 @@ fn an_unmount_returns_its_directories_even_if_its_session_stays_open() -> Result
     let sessions = json(&stack, &["session", "list"])?;
     ensure!(sessions.as_array().is_some_and(|all| all.len() == 1), "the session was closed: {sessions}");
     let other = stack.mount("home", &[])?;
-    changes_without_revocation(&stack, other, &dir)
+    changes_without_eviction(&stack, other, &dir)
 }
 
 /// Checks: SEMANTICS paused-mounts.
@@ -630,21 +628,20 @@ fn a_restarted_client_whose_journal_has_failed_returns_the_directories_of_the_la
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(stack.clients[0].client()? as i32), Signal::SIGKILL)?;
     let log = stack.clients[0].child.log();
     eventually(SOON, || Ok(fs::read_to_string(log)?.contains("this mount continues without it")))?;
-    changes_without_revocation(&stack, other, &dir)?;
+    changes_without_eviction(&stack, other, &dir)?;
     ensure!(dir.join("first").exists(), "the first mount does not serve");
     Ok(())
 }
 
-/// Two mounts die with changes of which no partition has heard. One of them loses its journal, too, as in a power cut.
-/// Checks: PROTOCOL 63, 65; SEMANTICS metadata-changes, late-changes.
+/// Two mounts die with changes that no partition has received. One of them loses its journal, too, as in a power cut.
+/// Checks: PROTOCOL 63, 65; SEMANTICS metadata-changes, eviction.
 #[test]
 #[ignore = "full: waits for a dead delegate"]
 fn a_dead_mount_is_waited_for_once_and_what_was_synced_needs_no_journal() -> Result<()> {
     const SYNCED: u64 = 100;
-    let timeout = [("FUSEFS_DELEGATION_TIMEOUT_MS", &*REVOKE_AFTER_MS.to_string())];
-    let mut stack = Stack::start_with(Shape { masters: 1, metanodes: 3 }, &timeout)?;
-    stack.fusefs(&["volume", "create", "home"])?;
-    // While no metanode answers, the way to the directories must need no question.
+    let mut stack = Stack::start(Shape { masters: 1, metanodes: 3 })?;
+    stack.fusefs(&["volume", "create", "home", "--evict-after", "30s"])?;
+    // While no metanode responds, the path to the directories must need no RPC.
     let options = [DELEGATIONS, &["--attr-validity", "60000"]].concat();
     for _ in 0..2 {
         stack.mount_supervised("home", &options, &[])?;
@@ -668,8 +665,8 @@ fn a_dead_mount_is_waited_for_once_and_what_was_synced_needs_no_journal() -> Res
     for client in &mut stack.clients[..2] {
         ensure!(client.kill(), "a mount was not there");
     }
-    let answered = applications.into_iter().map(Changes::end).collect::<Result<Vec<u64>>>()?;
-    ensure!(answered.iter().all(|n| *n > SYNCED), "nothing was answered without a partition: {answered:?}");
+    let write_behind = applications.into_iter().map(Changes::end).collect::<Result<Vec<u64>>>()?;
+    ensure!(write_behind.iter().all(|n| *n > SYNCED), "nothing was answered without a partition: {write_behind:?}");
     fs::remove_dir_all(stack.state_dir(1)).context("the journal")?;
     for metanode in &mut stack.servers.metanodes {
         metanode.start()?;
@@ -685,18 +682,15 @@ fn a_dead_mount_is_waited_for_once_and_what_was_synced_needs_no_journal() -> Res
     for (found, waited_ms) in &looks {
         println!("another mount waited for {waited_ms} ms");
         ensure!(*found == names_after(SYNCED), "{SYNCED} changes were synced: {found:?}");
-        ensure!(*waited_ms < 4 * REVOKE_AFTER_MS, "{waited_ms} ms");
     }
-    ensure!(total(&stack, "fusefs_delegations_revoked_total")? == 2, "the two delegations were not revoked");
-    let call_backs = total(&stack, "fusefs_call_backs_total")?;
+    let recalls = total(&stack, "fusefs_call_backs_total")?;
     let beside = names(&there[0].with_file_name("beside"))?;
     ensure!(beside.len() == 1, "{beside:?}");
-    ensure!(total(&stack, "fusefs_call_backs_total")? == call_backs, "the dead mount was waited for again");
+    ensure!(total(&stack, "fusefs_call_backs_total")? == recalls, "the dead mount was waited for again");
 
-    // The first mount still has its journal.
+    // The first mount still has its journal, but no session that could replay it.
     stack.clients[0].start()?;
-    compare(&dirs[0], answered[0])?;
-    eventually(SOON, || compare(&there[0], answered[0]).map(|()| true))?;
+    ensure!(names(&dirs[0])? == names_after(SYNCED), "changes of an evicted session have landed late");
     judge(&stack)
 }
 
@@ -771,9 +765,9 @@ fn git_sqlite_tar_and_rm_do_what_they_do_in_a_local_directory() -> Result<()> {
         Ok(())
     };
     same("on the mount that has made them")?;
-    let answered = total(&stack, "fusefs_answered_total")? - before;
-    println!("{} files and directories; the mount has answered {answered} changes by itself", wanted.len());
-    ensure!(answered > 0, "the mount has answered nothing by itself");
+    let write_behind = total(&stack, "fusefs_answered_total")? - before;
+    println!("{} files and directories; the mount has answered {write_behind} changes by itself", wanted.len());
+    ensure!(write_behind > 0, "the mount has answered nothing by itself");
     stack.clients[0].stop()?;
     stack.clients[0].start()?;
     same("after mounting again")?;

@@ -4,7 +4,7 @@
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     replay::mounted::metric,
-    stack::{Stack, drop_caches, eventually, scratch},
+    stack::{Stack, cache_space, drop_caches, eventually, scratch},
 };
 use fusefs_local_cluster::Shape;
 use nix::{
@@ -45,7 +45,7 @@ fn content(file: u64) -> Vec<u8> {
 }
 
 fn check(at: &Path) -> Result<()> {
-    drop_caches(); // else the kernel answers
+    drop_caches(); // else the kernel serves the reads
     (0..FILES).try_for_each(|n| {
         ensure!(fs::read(at.join(n.to_string()))? == content(n), "file {n} has wrong bytes");
         Ok(())
@@ -123,9 +123,10 @@ fn warmed_files_are_all_there_although_something_had_to_go_for_them() -> Result<
 #[test]
 fn warming_waits_for_staged_files_and_names_what_stays_inline() -> Result<()> {
     const STAGED: usize = 100_000;
+    let space = cache_space()?;
     let mut stack = Stack::start_with(Shape { masters: 1, metanodes: 1 }, &[("FUSEFS_OBJECT_GRACE_MS", "4000")])?;
     stack.fusefs(&["volume", "create", "cached"])?;
-    let cache = stack.tmp().join("cache").display().to_string();
+    let cache = space.path().join("cache").display().to_string();
     stack.mount_supervised("cached", &["--no-delegations"], &[])?;
     stack.mount_supervised("cached", &["--cache-dir", &cache], &[])?;
     let metanode = stack.dir.metanode_addrs().remove(0);

@@ -1,4 +1,4 @@
-//! Sick disks under real processes: the data directories of the servers are small file systems of their own.
+//! Degraded disks under real processes: the data directories of the servers are small file systems of their own.
 
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{

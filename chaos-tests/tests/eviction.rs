@@ -15,6 +15,7 @@ use fusefs_chaos_tests::{
     stack::{MountedClient, Stack, eventually},
 };
 use fusefs_local_cluster::{Shape, send_signal};
+use fusefs_types::problems::lasting;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -28,7 +29,7 @@ use std::{
     time::Duration,
 };
 
-/// Against hangs: far below the delegation timeout and the life of a session.
+/// Against hangs: far below the time for which a living machine is spared, and the life of a session.
 const SOON: Duration = Duration::from_secs(120);
 const SHARED: &str = "a/b/shared";
 pub const TAKE_LOCK: &str = "lock = open('lock', O_RDWR | O_CREAT); flock(lock, LOCK_EX)";
@@ -90,6 +91,10 @@ fn sessions(stack: &Stack) -> Result<usize> {
     json(stack, "session list")?.as_array().map(Vec::len).context("no list")
 }
 
+pub fn signal_all(pids: &[Option<u32>], signal: Signal) -> Result<()> {
+    pids.iter().flatten().try_for_each(|pid| send_signal(Pid::from_raw(*pid as i32), signal))
+}
+
 pub fn is_stale(path: &Path) -> bool {
     fs::read_dir(path).is_err_and(|e| e.raw_os_error() == Some(libc::ESTALE))
 }
@@ -98,7 +103,7 @@ pub fn is_stale(path: &Path) -> bool {
 #[test]
 #[ignore = "full: waits out --evict-after"]
 fn a_standby_gets_lock_and_directory_of_a_dead_machine_across_a_failover() -> Result<()> {
-    let (mut stack, _gate) = two_mounts(3, &[], ("--partitions 3 --evict-after 60s", &[]))?;
+    let (mut stack, _gate) = two_mounts(3, &[], ("--partitions 3", &[]))?;
     let (mut holder, mut standby) = (Application::start(stack.at(0))?, Application::start(stack.at(1))?);
     holder.does(TAKE_LOCK)?;
     delegate(&stack)?;
@@ -123,7 +128,7 @@ fn a_standby_gets_lock_and_directory_of_a_dead_machine_across_a_failover() -> Re
 #[ignore = "full: waits out --evict-after"]
 fn a_stopped_client_keeps_its_lock_while_its_supervisor_lives() -> Result<()> {
     let (mut stack, _gate) = start_far(Shape { masters: 3, metanodes: 1 }, &[])?;
-    run(&stack, "volume create home")?;
+    run(&stack, "volume create home --evict-after off")?;
     // It must vouch at a master that it was not given.
     let given = stack.dir.master_addrs().remove(0);
     stack.mount_supervised("home", &["--no-protect", "--no-watchdog", "--master", &given], &[])?;
@@ -145,6 +150,68 @@ fn a_stopped_client_keeps_its_lock_while_its_supervisor_lives() -> Result<()> {
     ensure!(stack.status()?.contains("its machine is alive"));
     kill(client, Signal::SIGCONT)?;
     holder.does("write(lock, b'mine'); fsync(lock)")
+}
+
+/// Checks: SEMANTICS eviction.
+#[test]
+#[ignore = "full: waits out --evict-after"]
+fn the_waiters_for_a_dead_machine_go_on_after_the_masters_return() -> Result<()> {
+    let (mut stack, _gate) = two_mounts(1, &[], ("", &[]))?;
+    let (mut holder, mut standby) = (Application::start(stack.at(0))?, Application::start(stack.at(1))?);
+    holder.does(TAKE_LOCK)?;
+    delegate(&stack)?;
+    ensure!(stack.clients[0].kill() && stack.servers.masters[0].kill());
+    let made = stack.at(1).join(SHARED).join("new");
+    let waiters = [thread::spawn(move || standby.does(TAKE_LOCK)), thread::spawn(|| Ok(fs::create_dir(made)?))];
+    pause(Duration::from_secs(25));
+    ensure!(waiters.iter().all(|waiter| !waiter.is_finished()), "the dead mount held nothing");
+    stack.servers.masters[0].start()?;
+    let returned = now_ns();
+    eventually(SOON, || Ok(waiters.iter().all(|waiter| waiter.is_finished())))?;
+    println!("the others went on {} s after the master's start", (now_ns() - returned) / 1_000_000_000);
+    waiters.into_iter().try_for_each(|waiter| waiter.join().ok().context("a panic")?)?;
+    judge(&stack)
+}
+
+/// Checks: SEMANTICS eviction.
+#[test]
+fn the_keeper_vouches_while_client_and_supervisor_are_down() -> Result<()> {
+    let (stack, _gate) = two_mounts(1, &[("FUSEFS_DELEGATION_TIMEOUT_MS", "300000")], ("", &[]))?;
+    let (mut holder, mut standby) = (Application::start(stack.at(0))?, Application::start(stack.at(1))?);
+    holder.does(TAKE_LOCK)?;
+    standby.does("lock = open('lock', O_RDWR)")?;
+    let down = stack.clients[0].serving().map(|all| [all.client, all.supervisor])?;
+    signal_all(&down, Signal::SIGSTOP)?;
+    let spared = format!("its machine is alive, which delays --evict-after to {}", lasting(300_000));
+    let vouched = eventually(SOON / 3, || {
+        Ok(standby.tries("flock(lock, LOCK_EX | LOCK_NB)")? == "EAGAIN" && stack.status()?.contains(&spared))
+    });
+    signal_all(&down, Signal::SIGCONT)?;
+    vouched.context("the masters take the machine for dead")?;
+    holder.does("write(lock, b'mine'); fsync(lock)")
+}
+
+/// Checks: SEMANTICS eviction.
+#[test]
+fn a_volume_evicts_by_default_and_a_clone_inherits_its_setting() -> Result<()> {
+    let (stack, _gate) = start_far(Shape { masters: 1, metanodes: 1 }, &[])?;
+    let seconds = |name: &str| json(&stack, &format!("volume show {name}"))?["evict_after_s"].as_u64().context("none");
+    for (name, options, expected) in [
+        ("plain", "", 60),
+        ("off", "--evict-after off", 0),
+        ("slow", "--evict-after 5m", 300),
+        ("of-off", "--from off", 0),
+        ("of-slow", "--from slow", 300),
+        ("own", "--from off --evict-after 40s", 40),
+    ] {
+        (0..2).try_for_each(|_| run(&stack, format!("volume create {name} {options}").trim()).map(drop))?;
+        ensure!(seconds(name)? == expected, "volume {name} has {} s", seconds(name)?);
+    }
+    run(&stack, "snapshot create slow point --now")?;
+    run(&stack, "volume create of-point --from point")?;
+    ensure!(seconds("of-point")? == 300);
+    ensure!(run(&stack, "volume create plain --evict-after off").is_err(), "it reports a setting that it has not made");
+    Ok(())
 }
 
 /// Checks: SEMANTICS eviction.

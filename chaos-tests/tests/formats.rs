@@ -1,6 +1,7 @@
 //! What earlier versions have written to disks is read: the directories of a master and a metanode, objects, and the
 //! journal of a mount that was killed. `scripts/make-format-fixture` makes the archives, and says what is in them.
 
+mod digests;
 mod encrypted;
 mod full;
 mod points;
@@ -19,22 +20,31 @@ use serde_json::Value;
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 /// Where the files were when the archive was made: the record of the store has its path.
 const PLACE: &str = "/var/tmp/fusefs-formats";
 const SOON: Duration = Duration::from_secs(30);
-/// Archives from before checkpoints had parts. All others have parts, packs, a trash, quotas and delegated changes.
-/// The first is that of release 359e49a0.
-const PLAIN: [&str; 3] = ["formats-0.tar.xz", "formats-1.tar.xz", "formats-2.tar.xz"];
+/// The archive of release 359e49a0. All others have checkpoints with parts, packs, a trash, quotas and delegated
+/// changes.
+const PLAIN: &str = "formats-0.tar.xz";
 /// The archive of release 12efeeca.
-const RELEASED: &str = "formats-3.tar.xz";
-/// The archive of release 9895f1cd, which also has a volume with restore points. The module `points` reads it.
+const WITH_FEATURES: &str = "formats-3.tar.xz";
+/// The archive of release 9895f1cd, which also has a volume with restore points. The module `points` compares them.
 const WITH_POINTS: &str = "formats-4.tar.xz";
 /// The archive of release c150cddf, which has all that in an encrypted store, and imported files. The module
-/// `encrypted` reads it.
+/// `encrypted` compares them.
 const ENCRYPTED: &str = "formats-5.tar.xz";
+/// The archive of the last release, with the same contents.
+const LATEST: &str = "formats-6.tar.xz";
+const RELEASES: [(&str, &str); 5] = [
+    ("359e49a0", PLAIN),
+    ("12efeeca", WITH_FEATURES),
+    ("9895f1cd", WITH_POINTS),
+    ("c150cddf", ENCRYPTED),
+    ("b7cace5d", LATEST),
+];
 
 fn archive(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
@@ -43,6 +53,8 @@ fn archive(name: &str) -> PathBuf {
 /// The servers of the unpacked archive, not yet started.
 fn servers_of(dir: &ClusterDir, program: &Path, env: &[(String, String)]) -> Result<ProcessCluster> {
     let mut env = env.to_vec();
+    // A mount waits for a lease before it replays the journal of an earlier boot.
+    env.push(("FUSEFS_LEASE_MS".to_owned(), "3000".to_owned()));
     if encrypted::is_unpacked() {
         env.extend(encrypted::variables());
     }
@@ -51,17 +63,14 @@ fn servers_of(dir: &ClusterDir, program: &Path, env: &[(String, String)]) -> Res
 
 /// Checks: SEMANTICS earlier-releases.
 #[test]
-fn what_earlier_versions_have_written_is_read() -> Result<()> {
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
-    let found = fs::read_dir(&fixtures).with_context(|| format!("listing {}", fixtures.display()))?;
-    let mut archives: Vec<PathBuf> = found.flatten().map(|e| e.path()).collect();
-    archives.retain(|a| a.file_name().is_some_and(|n| n.as_encoded_bytes().starts_with(b"formats-")));
-    archives.retain(|a| !a.ends_with(WITH_POINTS) && !a.ends_with(ENCRYPTED));
-    archives.sort();
-    for name in PLAIN.into_iter().chain([RELEASED]) {
-        ensure!(archives.contains(&fixtures.join(name)), "no {name} in {}", fixtures.display());
-    }
-    archives.iter().try_for_each(|archive| read(archive).with_context(|| archive.display().to_string()))
+fn what_the_first_two_releases_have_written_is_read() -> Result<()> {
+    [PLAIN, WITH_FEATURES].into_iter().try_for_each(|name| read(&archive(name)).context(name))
+}
+
+/// Checks: SEMANTICS earlier-releases.
+#[test]
+fn what_the_last_release_has_written_is_read() -> Result<()> {
+    read(&archive(LATEST))
 }
 
 fn read(archive: &Path) -> Result<()> {
@@ -69,7 +78,7 @@ fn read(archive: &Path) -> Result<()> {
     let dir = ClusterDir::open(&Path::new(PLACE).join("cluster"), Shape { masters: 1, metanodes: 1 })?;
     let (program, objects, dead) = (program()?, dir.objects_dir(), noted("dead")?);
     ensure!(dead.lines().all(|o| objects.join(o).exists()), "the archive lacks objects of the deleted file");
-    let is_plain = PLAIN.iter().any(|name| archive.ends_with(name));
+    let is_plain = archive.ends_with(PLAIN);
     if !is_plain {
         check_contents(&dir)?;
     }
@@ -84,19 +93,17 @@ fn read(archive: &Path) -> Result<()> {
         let compared = compare_features(&client.mountpoint, &dir, &program);
         compared.with_context(|| format!("the mount says: {}", client.child.log_tail()))?;
     }
-    let tree = manifest(&client.mountpoint)?;
+    fs::write(client.mountpoint.join("upgraded"), "the last change")?;
+    #[allow(clippy::disallowed_methods)] // the servers date backups by the same clock
+    let (tree, changed) = (manifest(&client.mountpoint)?, SystemTime::now());
     client.stop()?;
     eventually(SOON, || Ok(dead.lines().all(|o| !objects.join(o).exists()))).context("objects of the deleted file")?;
     fusefs(&dir, &program, "fsck dev --read-data")?;
     if has_points() {
         points::compare_family(&dir, &program, "upgraded")?;
-    } else {
-        let early =
-            fusefs(&dir, &program, "snapshot create dev early").err().context("a snapshot before the upgrade")?;
-        ensure!(format!("{early:#}").contains("have run this version for"), "{early:#}");
     }
     servers.kill_all();
-    restore_from_backup(&dir, &program, &tree).context("after a restore")
+    restore_from_backup(&dir, &program, &tree, changed).context("after a restore")
 }
 
 fn fusefs(dir: &ClusterDir, program: &Path, line: &str) -> Result<String> {
@@ -107,11 +114,11 @@ fn fusefs(dir: &ClusterDir, program: &Path, line: &str) -> Result<String> {
 
 /// The upgraded cluster backs the volume up by itself, and gives it more partitions. Then everything but the objects is
 /// erased, and restored.
-fn restore_from_backup(dir: &ClusterDir, program: &Path, tree: &Manifest) -> Result<()> {
+fn restore_from_backup(dir: &ClusterDir, program: &Path, tree: &Manifest, changed: SystemTime) -> Result<()> {
     let env = ["FUSEFS_LEVEL_AFTER_MS", "FUSEFS_BACKUP_MS"].map(|name| (name.to_owned(), "1000".to_owned()));
     let mut servers = servers_of(dir, program, &env)?;
     servers.start()?;
-    eventually(SOON, || Ok(fusefs(dir, program, "backup list")?.contains("dev@"))).context("the first backup")?;
+    eventually(SOON, || Ok(last_backup(dir, program)? > Some(changed))).context("a backup of the last change")?;
     fusefs(dir, program, "volume set dev --partitions 5")?;
     let partitions = || Ok(serde_json::from_str::<Vec<Value>>(&fusefs(dir, program, "partition list dev --json")?)?);
     eventually(SOON, || partitions().map(|all| all.len() == 5)).context("more partitions")?;
@@ -133,6 +140,13 @@ fn restore_from_backup(dir: &ClusterDir, program: &Path, tree: &Manifest) -> Res
         encrypted::check_features(dir, program)?;
     }
     fusefs(dir, program, "fsck dev --read-data").map(drop)
+}
+
+fn last_backup(dir: &ClusterDir, program: &Path) -> Result<Option<SystemTime>> {
+    let volumes: Vec<Value> = serde_json::from_str(&fusefs(dir, program, "backup list --json")?)?;
+    let points = volumes.iter().filter(|v| v["volume"] == "dev").filter_map(|v| v["points"].as_array()).flatten();
+    let newest = points.filter_map(|point| point["taken_ms"].as_u64()).max();
+    Ok(newest.map(|ms| SystemTime::UNIX_EPOCH + Duration::from_millis(ms)))
 }
 
 fn has_points() -> bool {
@@ -170,8 +184,8 @@ fn check_contents(dir: &ClusterDir) -> Result<()> {
     ensure!(most_parts(&dir.master_dir(0))? > 0, "the master has no checkpoint");
     // A crash may have cut the last part short, so only the third proves that the second counts.
     ensure!(most_parts(&dir.metanode_dir(0))? >= 3, "the metanode has no checkpoint with parts");
-    let answers = inspect(&places::open(&Path::new(PLACE).join("state"))?)?.answers;
-    let records: Vec<String> = answers.iter().map(|answer| answer.number.to_string()).collect();
+    let write_behind = inspect(&places::open(&Path::new(PLACE).join("state"))?)?.write_behind;
+    let records: Vec<String> = write_behind.iter().map(|reply| reply.number.to_string()).collect();
     let pending = noted("delegated.records")?;
     ensure!(!records.is_empty() && pending.lines().eq(&records), "delegated changes {records:?}, and not {pending}");
     Ok(())

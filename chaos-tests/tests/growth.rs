@@ -374,7 +374,7 @@ fn two_mounts_grow_a_volume_on_a_far_store_through_long_pauses() -> Result<()> {
 }
 
 /// Creates a file in the root of a volume, again and again until `files-apart` puts it into another partition. That
-/// needs the root's feature level, and another partition that answers in time.
+/// needs the root's feature level, and another partition that replies in time.
 pub fn create_spilled(path: &Path) -> Result<File> {
     let mut spilled = None;
     eventually(SOON, || {
@@ -392,8 +392,8 @@ pub fn create_spilled(path: &Path) -> Result<File> {
 /// One mount creates a file whose inode is not in the partition of its name, and another one removes it. Returns
 /// whether the creator can still use it when the partition has freed what nobody holds, also after a pause of all
 /// metanodes.
-fn a_removed_spilled_file_stays_open(plant: &str) -> Result<bool> {
-    let mut stack = start(3, &[("FUSEFS_PLANT", plant)])?;
+fn a_removed_spilled_file_stays_open(inject: &str) -> Result<bool> {
+    let mut stack = start(3, &[("FUSEFS_PLANT", inject)])?;
     stack.fusefs(&["volume", "create", "work"])?;
     let (a, b) = (stack.mount_supervised("work", &["--no-protect"], &[])?, stack.mount("work", &[])?);
     let mut file = create_spilled(&stack.at(a).join("f"))?;

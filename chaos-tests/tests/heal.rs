@@ -19,7 +19,7 @@ use std::{
 
 const SHAPE: Shape = Shape { masters: 3, metanodes: 5 };
 const REPLICAS: usize = 3;
-/// A replica is made anew after 5 s of silence. A new cluster knows all orders at once.
+/// A replica is made anew after 5 s of silence. A new cluster knows all commands at once.
 const ENV: &[(&str, &str)] = &[("FUSEFS_HEAL_GRACE_MS", "5000"), ("FUSEFS_LEVEL_AFTER_MS", "1000")];
 /// How long a repair, a drain or the return of a restarted server may take.
 pub const SOON: Duration = Duration::from_secs(120);
@@ -142,7 +142,7 @@ fn some_leader(stack: &Stack) -> Result<(String, usize)> {
     Ok((addr, number))
 }
 
-/// Gives the volume so many empty files, through a mount that tells the partitions of many at once.
+/// Gives the volume so many empty files, through a mount that sends many at once to the partitions.
 #[allow(clippy::disallowed_methods)] // real processes live in real time
 fn prefill(stack: &mut Stack, files: u64) -> Result<()> {
     let begin = Instant::now();

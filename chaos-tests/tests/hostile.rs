@@ -12,7 +12,7 @@ use fusefs_types::{
     auth::{PROOF_HEADER, proof},
     cluster::SessionGrant,
     limits::SESSIONS_PER_PUBLICATION_MAX,
-    ops::{Envelope, Read},
+    ops::{Envelope, FEATURE_LEVEL, Read},
 };
 use futures::{
     StreamExt,
@@ -48,10 +48,17 @@ type Flooding = SendRequest<UnsyncBoxBody<Bytes, Infallible>>;
 
 fn envelope(grant: &SessionGrant) -> Envelope {
     let (credential, session, token) = (grant.secret.clone(), grant.session, grant.token);
-    Envelope { credential, session, token, volume: grant.volume.id, ..Envelope::default() }
+    Envelope {
+        credential,
+        session,
+        token,
+        volume: grant.volume.id,
+        feature_level: FEATURE_LEVEL,
+        ..Envelope::default()
+    }
 }
 
-/// Sends a request without its end. Returns the answer that it waits for; None: it was refused.
+/// Sends a request without its end. Returns the pending reply; None: the request was refused.
 async fn unfinished(mut to: Flooding, addr: &str, proof: &str) -> Result<Option<impl Future>> {
     let length = u32::try_from(CHUNK.len() * CHUNKS)?;
     let head = Bytes::from([&[0][..], &length.to_be_bytes()[..]].concat());
@@ -65,9 +72,9 @@ async fn unfinished(mut to: Flooding, addr: &str, proof: &str) -> Result<Option<
     let request = Request::post(format!("http://{addr}/fusefs.metanode.v1.Metanode/Write"))
         .header("content-type", "application/grpc")
         .header(PROOF_HEADER, proof);
-    let answer = Box::pin(to.send_request(request.body(StreamBody::new(body).boxed_unsync())?));
-    Ok(match select(answer, all_sent).await {
-        Either::Right((Ok(()), answer)) => Some(answer),
+    let reply = Box::pin(to.send_request(request.body(StreamBody::new(body).boxed_unsync())?));
+    Ok(match select(reply, all_sent).await {
+        Either::Right((Ok(()), reply)) => Some(reply),
         _ => None,
     })
 }
@@ -113,14 +120,14 @@ fn a_stolen_mount_token_costs_a_bounded_amount_of_memory_while_other_mounts_go_o
         ensure!(grants.len() == SESSIONS_PER_PUBLICATION_MAX, "{} sessions", grants.len());
         ensure!(grants.len() + refused == opened.len(), "other errors: {:?}", opened.iter().find(|one| one.is_err()));
 
-        let (own, question) = (envelope(grants[0]), Read::GetAttr { ino: Ino::ROOT });
-        let ask = || intruder.transport.read(&metanode, own.clone(), PartitionId(0), &question);
-        let answered = load.p99("a flood of requests", || {
+        let (own, query) = (envelope(grants[0]), Read::GetAttr { ino: Ino::ROOT });
+        let ask = || intruder.transport.read(&metanode, own.clone(), PartitionId(0), &query);
+        let replied = load.p99("a flood of requests", || {
             let asked = stream::iter((0..FLOOD).map(|_| ask())).buffer_unordered(FLOOD_AT_ONCE);
-            Ok(runtime.block_on(asked.filter(|answer| std::future::ready(answer.is_ok())).count()))
+            Ok(runtime.block_on(asked.filter(|reply| std::future::ready(reply.is_ok())).count()))
         })?;
-        println!("{FLOOD} questions of one session, {FLOOD_AT_ONCE} at a time: {answered} answered");
-        ensure!(answered > 0, "a greedy session is slowed down, not shut out");
+        println!("{FLOOD} questions of one session, {FLOOD_AT_ONCE} at a time: {replied} answered");
+        ensure!(replied > 0, "a greedy session is slowed down, not shut out");
 
         let flood = || runtime.block_on(flood_with_unfinished(&metanode, grants[1], || load.goes_on()));
         let kept = load.p99("requests without their end", flood)?;

@@ -23,7 +23,7 @@ fn cluster() -> Result<Stack> {
 }
 
 /// Restarts the only server of its kind.
-fn plant(servers: &mut Vec<Child>, bug: &str) -> Result<()> {
+fn inject(servers: &mut Vec<Child>, bug: &str) -> Result<()> {
     let mut server = servers.remove(0);
     server.kill();
     servers.push(server.env("FUSEFS_PLANT", bug));
@@ -40,8 +40,8 @@ fn status_has(stack: &Stack, wanted: &str) -> Result<()> {
 
 fn every_job_reports(bug: &str, cause: &str, counter: &str) -> Result<()> {
     let (mut stack, began) = (cluster()?, now_ns());
-    plant(&mut stack.servers.masters, bug)?;
-    plant(&mut stack.servers.metanodes, bug)?;
+    inject(&mut stack.servers.masters, bug)?;
+    inject(&mut stack.servers.metanodes, bug)?;
     status_has(&stack, &format!("job pack fails: partition 1: {cause}"))?;
     let manual = include_str!("../../docs/operations.md");
     for (server, addr, count) in [
@@ -116,16 +116,16 @@ fn status_names_a_store_that_hangs() -> Result<()> {
 #[test]
 fn a_panic_fails_its_request_stops_its_replica_or_ends_the_process() -> Result<()> {
     let mut stack = cluster()?;
-    plant(&mut stack.servers.masters, "request-panics")?;
+    inject(&mut stack.servers.masters, "request-panics")?;
     stack.servers.masters[0].wait_http("/readyz")?;
-    let answer = http_get(&stack.dir.master_addrs()[0], "/metrics").unwrap_or_else(|error| error.to_string());
-    ensure!(answer.contains("500 Internal"), "{answer}");
+    let reply = http_get(&stack.dir.master_addrs()[0], "/metrics").unwrap_or_else(|error| error.to_string());
+    ensure!(reply.contains("500 Internal"), "{reply}");
 
-    plant(&mut stack.servers.metanodes, "apply-panics")?;
+    inject(&mut stack.servers.metanodes, "apply-panics")?;
     status_has(&stack, "panic: injected by a test")?;
     ensure!(stack.servers.all().all(|server| server.exited().is_none()));
 
-    plant(&mut stack.servers.masters, "task-panics")?;
+    inject(&mut stack.servers.masters, "task-panics")?;
     let (master, mut end) = (&mut stack.servers.masters[0], None);
     let has_ended = || {
         end = master.exited();

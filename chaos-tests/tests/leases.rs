@@ -1,4 +1,4 @@
-//! `fusefs mount --exact-names` with real servers and mounts (`docs/design/delegations.md`).
+//! Exact names with real servers and mounts (`docs/design/delegations.md`).
 //!
 //! `FUSEFS_NAMES_SECONDS=3600` counts outdated names for an hour. `FUSEFS_SEED=n` repeats the choice of faults.
 
@@ -22,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-/// Mounts. The last one has no exact names: it shows that outdated ones would be counted.
+/// Mounts. The first one has `--exact-names`.
 const MOUNTS: usize = 4;
 /// A directory in which a change has waited gets no lease for long. So a writer begins a new one after so many files.
 const IN_DIRECTORY: u64 = 4;
@@ -89,7 +89,7 @@ fn total(stack: &Stack, name: &str) -> Result<u64> {
     stack.dir.metanode_addrs().iter().map(|addr| metric(addr, name)).sum()
 }
 
-/// Kills clients and has leaders hand over, in turns, until each has happened, leases have held changes back, and the
+/// Kills clients and transfers leadership, in turns, until each has happened, leases have held changes back, and the
 /// time is over. Returns how often.
 fn disturb(stack: &Stack, mounts: &[Mounted], board: &Board) -> Result<(u64, u64)> {
     let (seed, end) = (number("FUSEFS_SEED", 53), now_ns() + number("FUSEFS_NAMES_SECONDS", 10) * 1_000_000_000);
@@ -111,13 +111,13 @@ fn disturb(stack: &Stack, mounts: &[Mounted], board: &Board) -> Result<(u64, u64
 
 /// Checks: SEMANTICS exact-names.
 #[test]
-fn no_mount_with_exact_names_shows_a_name_as_it_was_before_another_one_changed_it() -> Result<()> {
+fn no_mount_shows_a_name_as_it_was_before_another_one_changed_it() -> Result<()> {
     let stack = Stack::start(Shape { masters: 1, metanodes: 3 })?;
     stack.fusefs(&["volume", "create", "home"])?;
     let mut mounts = Vec::new();
     for n in 0..MOUNTS {
         let options = ["--no-protect", "--journal-mib", "32", "--exact-names"];
-        let options = &options[..if n + 1 < MOUNTS { 4 } else { 3 }];
+        let options = &options[..if n == 0 { 4 } else { 3 }];
         let mut mount = Mounted::new(&stack, "home", &format!("mnt{n}"), options, &[])?;
         mount.start()?;
         mounts.push(mount);
@@ -136,9 +136,7 @@ fn no_mount_with_exact_names_shows_a_name_as_it_was_before_another_one_changed_i
     let (leases, waited) = (total(&stack, "fusefs_name_leases_total")?, total(&stack, "fusefs_lease_wait_ms_total")?);
     let steps: u64 = board.steps.iter().map(|n| n.load(SeqCst)).sum();
     println!("{steps} steps, {leases} leases, {waited} ms of waits for them; (kills, hand-overs): {faults:?}");
-    println!("(names judged, outdated) by mount, the last one without the option: {counts:?}");
-    let (plain, exact) = counts.split_last().context("no counts")?;
-    ensure!(exact.iter().all(|(judged, outdated)| *judged > 0 && *outdated == 0), "outdated names: {exact:?}");
-    ensure!(plain.1 > 0, "a mount that keeps names for a second has shown no outdated one");
+    println!("(names judged, outdated) by mount: {counts:?}");
+    ensure!(counts.iter().all(|(judged, outdated)| *judged > 0 && *outdated == 0), "outdated names: {counts:?}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The branch of `scripts/dev` for macOS, with programs that answer as a Mac's do.
+//! The branch of `scripts/dev` for macOS, with programs that respond as a Mac's do.
 
 use anyhow::{Result, ensure};
 use std::{fs, os::unix::fs::PermissionsExt, path::Path, process::Command};

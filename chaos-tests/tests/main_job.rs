@@ -7,7 +7,7 @@ use fusefs_chaos_tests::{
     stack::{Stack, eventually},
     tree::{differences, manifest, source_tree},
 };
-use fusefs_local_cluster::{Shape, system::PLANTED_CLOCKS};
+use fusefs_local_cluster::{Shape, system::INJECTED_CLOCKS};
 use std::{
     fs,
     os::unix::fs::{PermissionsExt, symlink},
@@ -246,7 +246,7 @@ impl Drop for Makers {
 #[test]
 fn a_wrong_clock_stops_nothing_and_is_named() -> Result<()> {
     let clocks = fusefs_chaos_tests::stack::scratch()?;
-    let env = [(PLANTED_CLOCKS, clocks.path().to_str().context("a path in UTF-8")?)];
+    let env = [(INJECTED_CLOCKS, clocks.path().to_str().context("a path in UTF-8")?)];
     let mut stack = Stack::start_with(Shape { masters: 1, metanodes: 3 }, &env)?;
     stack.fusefs(&["volume", "create", "work"])?;
     let client = stack.mount("work", &[])?;

@@ -150,7 +150,7 @@ fn relocate(stack: &Stack, m: &mut Masters, n: usize, all: [usize; 3]) -> Result
     m.children[n].wait_http("/readyz")?;
     let after = settled(stack, &m.list(&all))?;
     ensure!(before == after, "they are other masters now: {before:?} {after:?}");
-    // What masters have only heard of each other is gone with their next start.
+    // What masters have only learned from messages about each other is gone with their next start.
     let other = &m.dirs[all[2]];
     eventually(SOON, || sh(other, "grep", &["-rqaF", &m.addrs[n], "raft/log"]).map(|_| true))
         .context("the new address is not in the log of the others")
@@ -197,6 +197,7 @@ fn phases(stack: &mut Stack, load: &Load) -> Result<Vec<String>> {
 
 /// Checks: PROTOCOL 73.
 #[test]
+#[ignore = "full: changes the masters several times under load"]
 fn masters_are_added_replaced_and_removed_and_applications_notice_nothing() -> Result<()> {
     let stack = Stack::start_with(SHAPE, ENV)?;
     stack.fusefs(&["volume", "create", "work"])?;
@@ -216,7 +217,7 @@ fn the_only_master_may_be_switched_off_as_soon_as_it_is_replaced() -> Result<()>
     m.children[0].kill();
     ensure!(said.contains("was paused or cut off"), "{said}");
     settled(&stack, &new)?;
-    // Only a mount that renews its lease at the new master hears of this.
+    // Only a mount that renews its lease at the new master learns of this.
     ask(&stack, &new, &["volume", "expand", "work", "1GiB"])?;
     eventually(SOON, || Ok(sh(stack.at(0), "df", &["-k", "--output=size", "."])?.contains(" 1048576\n")))
 }

@@ -295,7 +295,7 @@ fn files_are_found_by_number_and_removed_directories_go_on_after_a_kill() -> Res
             replace_client(&stack, 0)?;
         }
     }
-    // A kernel that has never heard of the names, and another one after it.
+    // A kernel that has never seen the names, and another one after it.
     for _ in 0..2 {
         let other = File::open(there)?;
         ensure!(io::read_to_string(file.open(&other)?)? == "found", "on another mount");

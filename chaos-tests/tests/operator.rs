@@ -6,6 +6,8 @@ mod builds;
 mod http;
 mod keys;
 mod lost_data;
+mod revocation;
+mod sts;
 mod tokens;
 
 use crate::backup::{json, run};

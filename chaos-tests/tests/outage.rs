@@ -1,4 +1,4 @@
-//! What a mount still answers without a cluster.
+//! What a mount still serves without a cluster.
 
 #![cfg(target_os = "linux")]
 

@@ -92,7 +92,7 @@ fn the_region_of_a_bucket_is_found_and_the_same_command_succeeds_again() -> Resu
     Ok(())
 }
 
-/// The double answers requests for any host, as a proxy in front of it would.
+/// The double serves requests for any host, as a proxy in front of it would.
 #[test]
 fn a_store_is_reached_through_the_proxy_of_the_environment_unless_it_is_near() -> Result<()> {
     let new = Newcomer::start(None, &[KEYS[0], KEYS[1], ("HTTP_PROXY", "STORE")])?;
@@ -156,7 +156,6 @@ fn mounts_and_metanodes_follow_a_store_to_its_new_address() -> Result<()> {
     let text = |key: &str| store[key].as_str().unwrap_or_default();
     let url = format!("http://{}/{}/{}", far.addr, text("bucket"), text("prefix"));
     stack.fusefs(&["store", "set-address", text("name"), &url])?;
-    stack.fusefs(&["upgrade", &running.to_string_lossy()])?;
     open.sync_all()?;
     let other = stack.mount("work", &[]).map(|n| stack.at(n).to_owned())?;
     ensure!(fs::read(other.join("old"))? == old && fs::read(other.join("new"))? == new);
@@ -179,4 +178,17 @@ async fn an_empty_page_does_not_end_a_listing() -> Result<()> {
     ensure!(store.list("", Some("a"), 10).await? == [("b".to_owned(), 1), ("c".to_owned(), 1)]);
     ensure!(s3.counters().lists.load(Relaxed) == 2, "there was no empty page");
     Ok(())
+}
+
+#[tokio::test]
+async fn a_jump_of_the_clock_fails_no_request() -> Result<()> {
+    let s3 = S3Double::memory().await?;
+    let store = object::open(&s3.record(), &s3.credentials())?;
+    store.put("before", "x".into(), PutMode::Any).await?;
+    s3.faults(|faults| faults.clock_ahead = Some(Duration::from_secs(600)));
+    store.put("after", "x".into(), PutMode::IfAbsent).await?;
+    ensure!(s3.counters().refused.load(Relaxed) == 1, "the time of no request was refused");
+    // Servers check a store with new clients and single attempts.
+    ensure!(object::read_marker(&*object::open_prefix(&s3.record(), &s3.credentials())?).await?.is_none());
+    object::probe::verdict(&object::probe_record(&s3.record(), &s3.credentials(), 1).await).map_err(anyhow::Error::msg)
 }

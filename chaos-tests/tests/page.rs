@@ -1,4 +1,4 @@
-//! The masters' page in a real browser, on a real cluster: Chromium without a window, which takes orders over a pipe.
+//! The masters' page in a real browser, on a real cluster: Chromium without a window, which takes commands over a pipe.
 //! `FUSEFS_SCREENSHOTS=DIR` has it leave pictures there.
 
 use crate::disks::{Small, fill};
@@ -26,7 +26,7 @@ const SOON: Duration = Duration::from_secs(60);
 const SCREEN_HEIGHT: u64 = 900;
 /// Chromium ends after so many seconds, whatever happens: then a test that waits for it fails.
 const LIFE_S: &str = "240";
-/// Chromium reads orders from descriptor 3, and answers on 4.
+/// Chromium reads commands from descriptor 3, and replies on 4.
 const START: &str = "exec timeout \"$@\" 3<&0 4>&1 </dev/null >/dev/null 2>&1";
 const FLAGS: &[&str] = &[
     "--headless=new",
@@ -39,13 +39,13 @@ const FLAGS: &[&str] = &[
     "--hide-scrollbars",
 ];
 
-/// A browser with one page. Orders and answers are JSON, each with a zero byte behind it.
+/// A browser with one page. Commands and replies are JSON, each with a zero byte behind it.
 struct Browser {
     process: Child,
     orders: ChildStdin,
-    answers: BufReader<ChildStdout>,
+    replies: BufReader<ChildStdout>,
     sent: u64,
-    /// Names the page in orders; empty = there is none yet.
+    /// Names the page in commands; empty = there is none yet.
     page: String,
     /// All that the page has asked for.
     requests: Vec<String>,
@@ -58,9 +58,9 @@ impl Browser {
         command.args(["-c", START, "sh", LIFE_S, "chromium"]).args(FLAGS).arg(profile);
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let orders = process.stdin.take().context("no pipe to Chromium")?;
-        let answers = BufReader::new(process.stdout.take().context("no pipe from Chromium")?);
+        let replies = BufReader::new(process.stdout.take().context("no pipe from Chromium")?);
         let (page, requests) = (String::new(), Vec::new());
-        let mut browser = Browser { process, orders, answers, sent: 0, page, requests };
+        let mut browser = Browser { process, orders, replies, sent: 0, page, requests };
         let target = browser.order("Target.createTarget", json!({"url": "about:blank"}))?["targetId"].take();
         let attached = browser.order("Target.attachToTarget", json!({"targetId": target, "flatten": true}))?;
         browser.page = attached["sessionId"].as_str().context("no page")?.to_owned();
@@ -76,17 +76,17 @@ impl Browser {
         }
         self.orders.write_all(format!("{order}\0").as_bytes())?;
         loop {
-            let mut answer = Vec::new();
-            self.answers.read_until(0, &mut answer)?;
-            let answer =
-                answer.strip_suffix(&[0]).context("Chromium has ended. Is it installed? apt install chromium")?;
-            let mut answer: Value = serde_json::from_slice(answer)?;
-            if answer["method"] == "Network.requestWillBeSent" {
-                self.requests.extend(answer["params"]["request"]["url"].as_str().map(str::to_owned));
+            let mut reply = Vec::new();
+            self.replies.read_until(0, &mut reply)?;
+            let reply =
+                reply.strip_suffix(&[0]).context("Chromium has ended. Is it installed? apt install chromium")?;
+            let mut reply: Value = serde_json::from_slice(reply)?;
+            if reply["method"] == "Network.requestWillBeSent" {
+                self.requests.extend(reply["params"]["request"]["url"].as_str().map(str::to_owned));
             }
-            if answer["id"] == self.sent {
-                ensure!(answer["error"].is_null(), "{method}: {answer}");
-                return Ok(answer["result"].take());
+            if reply["id"] == self.sent {
+                ensure!(reply["error"].is_null(), "{method}: {reply}");
+                return Ok(reply["result"].take());
             }
         }
     }
@@ -94,9 +94,9 @@ impl Browser {
     /// The value of an expression in the page.
     fn value(&mut self, expression: &str) -> Result<Value> {
         let params = json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
-        let mut answer = self.order("Runtime.evaluate", params)?;
-        ensure!(answer["exceptionDetails"].is_null(), "{expression}: {answer}");
-        Ok(answer["result"]["value"].take())
+        let mut reply = self.order("Runtime.evaluate", params)?;
+        ensure!(reply["exceptionDetails"].is_null(), "{expression}: {reply}");
+        Ok(reply["result"]["value"].take())
     }
 
     fn open(&mut self, url: &str) -> Result<()> {
@@ -109,7 +109,7 @@ impl Browser {
         self.value("document.querySelector('form').requestSubmit()").map(drop)
     }
 
-    /// Waits until people can read all of these texts. The page is told to ask at once.
+    /// Waits until a user can read all of these texts. The page is made to send its request at once.
     fn shows(&mut self, texts: &[&str]) -> Result<()> {
         eventually(SOON, || {
             let read = "(async () => { if (window.ask) await ask(); return document.body.innerText; })()";
@@ -121,7 +121,7 @@ impl Browser {
         })
     }
 
-    fn questions(&self) -> usize {
+    fn queries(&self) -> usize {
         self.requests.iter().filter(|url| url.ends_with("/ui/data")).count()
     }
 
@@ -186,10 +186,10 @@ fn a_browser_shows_how_the_cluster_is_and_asks_no_other_server() -> Result<()> {
 
     // By itself it asks again, and leaves the user where they are.
     browser.value("document.querySelector('button').focus(); scrollTo(0, 150)")?;
-    let before = browser.questions();
+    let before = browser.queries();
     eventually(SOON, || {
         browser.value("0")?; // brings what has happened since
-        Ok(browser.questions() > before + 1)
+        Ok(browser.queries() > before + 1)
     })?;
     let place = browser.value("[document.activeElement.tagName, scrollY]")?;
     ensure!(place == json!(["BUTTON", 150]), "{place}");

@@ -1,4 +1,4 @@
-//! Programs that people run on a volume, each as it comes. They take minutes and fetch packages, so they run only where
+//! Programs that users run on a volume, each as it comes. They take minutes and fetch packages, so they run only where
 //! `FUSEFS_PROGRAM_SECONDS` says for how long those run that have no end of their own. `scripts/test --soak` sets it.
 
 #![cfg(target_os = "linux")]
@@ -77,8 +77,8 @@ impl<'a> Postgres<'a> {
         as_nobody(self.socket, &format!("export PGHOST=$PWD PGDATABASE=postgres; {line}"))
     }
     fn ask(&self, query: &str) -> Result<u64> {
-        let answer = self.run(&format!("psql -XAtc '{query}'"))?;
-        answer.trim().parse().context(answer)
+        let reply = self.run(&format!("psql -XAtc '{query}'"))?;
+        reply.trim().parse().context(reply)
     }
     fn log(&self) -> String {
         fs::read_to_string(self.socket.join("log")).unwrap_or_default()
@@ -218,7 +218,7 @@ fn stress_ng_verifies_what_it_does() -> Result<()> {
         for stressor in STRESSORS.split_whitespace() {
             let each = seconds.div_ceil(10);
             let said = script(stack.at(0), &format!("stress-ng --{stressor} 2 --verify -t {each} {SIZES} 2>&1"))?;
-            // Of some errors it only tells.
+            // For some errors it only prints a message.
             ensure!(!["fail:", "Stale", "Input/output"].iter().any(|word| said.contains(word)), "{said}");
         }
         Ok(())

@@ -268,7 +268,7 @@ fn a_user_keeps_to_a_limit_on_all_mounts_and_others_write_on() -> Result<()> {
     }
     let listed = quota(&stack, "list", stack.at(0), &[])?;
     ensure!(listed[0]["user"] == ANN && listed[0]["limit_bytes"] == 64 * MIB && listed[1].is_null(), "{listed}");
-    quota(&stack, "rm", stack.at(0), &["--user", &ann])?;
+    quota(&stack, "remove", stack.at(0), &["--user", &ann])?;
     let again = parts[0].0.join("again");
     eventually(SOON, || as_user(ANN, || Ok(fs::write(&again, vec![1; 2 * WINDOW as usize]).map(|()| true)?)))?;
     eventually(SOON, || stack.fusefs(&["fsck", "home"]).map(|_| true))
@@ -333,4 +333,40 @@ fn three_mounts_end_within_their_windows_of_each_limit_and_write_what_was_reserv
     println!("inodes of a volume: {used} were taken of {INODES}");
     ensure!((INODES..=INODES + 3 * WINDOW_INODES).contains(&used));
     Ok(())
+}
+
+/// Checks: SEMANTICS quotas.
+#[test]
+fn extended_attributes_count_against_every_limit() -> Result<()> {
+    use rustix::fs::{XattrFlags, removexattr, setxattr};
+    static VALUE: [u8; 60_000] = [1; 60_000];
+    const USER: u32 = 1234;
+    let mut stack = Stack::start_with(Shape { masters: 1, metanodes: 1 }, ENV)?;
+    stack.fusefs(&["volume", "create", "home", "--capacity", "10MiB"])?;
+    stack.mount("home", &[])?;
+    let root = stack.at(0);
+    let dirs = ["tree", "user", "volume"].map(|name| root.join(name));
+    dirs.iter().try_for_each(fs::create_dir)?;
+    set(&stack, &dirs[0], &["--bytes", "1MiB"])?;
+    set(&stack, root, &["--user", &USER.to_string(), "--bytes", "1MiB"])?;
+    let attribute = |dir: &Path, n: usize| {
+        setxattr(dir.join((n / 8).to_string()), format!("user.{n}"), &VALUE, XattrFlags::empty())
+    };
+    for (dir, uid, refusal, most) in
+        [(&dirs[0], 0, EDQUOT, 20), (&dirs[1], USER, EDQUOT, 20), (&dirs[2], 0, ENOSPC, 150)]
+    {
+        for file in (0..=most / 8).map(|n| dir.join(n.to_string())) {
+            fs::write(&file, "")?;
+            chown(&file, Some(uid), None)?;
+        }
+        let refused = (0..=most).find_map(|n| Some((n, attribute(dir, n).err()?.raw_os_error())));
+        ensure!(refused.is_some_and(|(n, error)| n >= 17 && error == refusal), "{}: {refused:?}", dir.display());
+        attribute(dir, 0).context("replacing a value needs no space")?;
+    }
+    let used = quota(&stack, "get", &dirs[0], &[])?["used_bytes"].as_u64().context("no number")?;
+    ensure!((MIB..MIB + 60_010).contains(&used), "{used} bytes are used");
+    eventually(SOON, || Ok(statvfs(root)?.blocks_available() == 0)).context("df")?;
+    (0..3).try_for_each(|n| removexattr(dirs[0].join("0"), format!("user.{n}")))?;
+    attribute(&dirs[0], 0).context("after a removal")?;
+    stack.fusefs(&["fsck", "home"]).map(drop)
 }

@@ -78,7 +78,7 @@ async fn versitygw_passes_the_suite() {
     refusals(&server.record(), &server.credentials()).await;
 }
 
-/// With SlowDown, lost answers, cut bodies and delays on the wire, our retry loop still makes a correct store.
+/// With SlowDown, lost responses, truncated bodies and network delays, our retry loop still makes a correct store.
 #[tokio::test]
 async fn faults_on_the_wire_are_hidden_by_retries() {
     let s3 = S3Double::memory().await.expect("start");
@@ -175,7 +175,7 @@ async fn a_body_without_end_is_cut_off() {
 async fn keys_of_a_volume_open_only_its_objects() {
     let (s3, sts) = (S3Double::memory().await.expect("start"), StoreSts::default());
     let checked = check_part_keys(&s3.record(), &s3.credentials(), &sts, 5).await;
-    assert!(checked.ok, "{checked:?}");
+    assert!(checked.is_ok(), "{checked:?}");
     assert_eq!(s3.store().list("", None, 10).await, Ok(vec![]), "the check leaves nothing");
 
     let volumes = [VolumeId(1), VolumeId(2)].map(|volume| s3.record().part_of(volume));
@@ -219,5 +219,5 @@ async fn keys_of_a_volume_end_and_their_check_says_what_is_missing() {
     assert!(matches!(&again, Err(StoreError::Denied(_))), "only the user gets keys: {again:?}");
     s3.faults(|f| f.no_sts = true);
     let checked = check_part_keys(&s3.record(), &s3.credentials(), &sts, 5).await;
-    assert!(!checked.ok && checked.detail.contains("AccessDenied"), "{checked:?}");
+    assert!(matches!(&checked, Err(StoreError::Denied(why)) if why.contains("AccessDenied")), "{checked:?}");
 }

@@ -7,9 +7,8 @@ mod narrow_leases;
 mod sim;
 
 use fusefs_meta_state::Faults;
-use fusefs_metanode::MetanodeSettings;
 use sim::{
-    FAULTS, GRAY, INTERRUPTIONS, MOVES, PACES, Planted, ReadLeaseBug, SICKNESSES, Sabotage, SimOutcome, SimPlan,
+    FAULTS, GRAY, INTERRUPTIONS, Injected, MOVES, PACES, ReadLeaseBug, SICKNESSES, Sabotage, SimOutcome, SimPlan,
     SimWork, Situation, WAITS_FOR_PENDING, WIRES, counts::SimCounts, run, run_eviction, run_fences, run_growth,
     run_masters, run_moves, run_pending, run_points, run_read_leases, run_sessions, run_situation,
     run_unfenced_eviction, run_wires,
@@ -48,7 +47,7 @@ fn seeds(
                     if seed >= first + count || failed.lock().unwrap().is_some() {
                         return;
                     }
-                    // A planted bug may also trip a check inside.
+                    // An injected bug may also trip a check inside.
                     let one = std::panic::AssertUnwindSafe(|| play(seed));
                     match std::panic::catch_unwind(one).unwrap_or_else(|_| Err("a panic".into())) {
                         Ok(outcome) => all.merge(&outcome.counts),
@@ -98,7 +97,6 @@ fn sim_two_hundred_seeds_are_linearizable_and_clean() {
         "trashes emptied",
         "changes answered by clients",
         "directories called back",
-        "delegations revoked",
     ]
     .into_iter()
     .chain(FILE_DATA)
@@ -118,7 +116,7 @@ fn sim_a_seed_replays() {
     let pending = [(); 2].map(|()| run_pending(SimPlan::new(2)).unwrap().trace);
     assert_eq!(pending[0], pending[1], "a seed of pending changes has several histories");
     let moves = std::thread::scope(|scope| {
-        let runs = [(); 2].map(|()| scope.spawn(|| run_moves(6, Planted::default()).unwrap().trace));
+        let runs = [(); 2].map(|()| scope.spawn(|| run_moves(6, Injected::default()).unwrap().trace));
         runs.map(|run| run.join().unwrap())
     });
     assert_eq!(moves[0], moves[1], "a seed of moves has several histories");
@@ -137,8 +135,8 @@ fn sim_large_files_and_ended_sessions_make_no_command_large() {
     println!("{counts}");
     assert!(failed.is_none(), "{failed:?}");
     let state = Faults { cut_batch: Some(1 << 30), ..Faults::default() };
-    let planted = Planted { state, ..Planted::default() };
-    let (_, failed) = seeds(1, 4, |seed| run(SimPlan { grown: true, planted, ..SimPlan::new(seed) }));
+    let injected = Injected { state, ..Injected::default() };
+    let (_, failed) = seeds(1, 4, |seed| run(SimPlan { grown: true, injected, ..SimPlan::new(seed) }));
     let (seed, why) = failed.expect("a command without a bound is not noticed");
     println!("a command without a bound: caught by seed {seed}: {why}");
 }
@@ -182,12 +180,13 @@ fn sim_no_cut_wire_stops_what_could_go_on() {
 #[test]
 #[ignore = "full: searches many seeds for planted bugs"]
 fn sim_leaders_and_sessions_that_depend_on_one_wire_are_caught() {
-    let deaf = fusefs_raft_host::Planted { leads_deaf: true, ..fusefs_raft_host::Planted::default() };
-    for (what, planted) in [
-        ("a leader that nobody reaches", raft(deaf)),
-        ("a session that is attached late", Planted { attaches_late: true, ..Planted::default() }),
+    let inbound_blocked =
+        fusefs_raft_host::Injected { leads_unreachable: true, ..fusefs_raft_host::Injected::default() };
+    for (what, injected) in [
+        ("a leader that nobody reaches", raft(inbound_blocked)),
+        ("a session that is attached late", Injected { attaches_late: true, ..Injected::default() }),
     ] {
-        let (_, failed) = seeds(1_000, 60, |seed| run_wires(SimPlan { planted, ..SimPlan::new(seed) }));
+        let (_, failed) = seeds(1_000, 60, |seed| run_wires(SimPlan { injected, ..SimPlan::new(seed) }));
         let (seed, why) = failed.unwrap_or_else(|| panic!("{what}: not noticed within 60 seeds"));
         assert!(
             ["took", "reports it", "leads"].iter().any(|known| why.contains(*known)),
@@ -247,7 +246,7 @@ fn sim_masters_that_nobody_reaches_end_no_living_session() {
 fn sim_replicas_that_move_lose_nothing_and_leave_nothing() {
     trace();
     let (first, count) = some_of(3, 2);
-    let (counts, failed) = seeds(first, count, |seed| run_moves(seed, Planted::default()));
+    let (counts, failed) = seeds(first, count, |seed| run_moves(seed, Injected::default()));
     if let Some((seed, why)) = failed {
         panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full sim_replicas");
     }
@@ -291,13 +290,13 @@ fn sim_volumes_gain_partitions_under_moves_and_restore_points() {
     }
 }
 
-/// An order to change members names the place in the log of those that it was made from. A group that does not look at
-/// it gets members that the masters do not know.
+/// A command to change members names the log position of the membership that it was made from. A group that ignores
+/// that position gets members that the masters do not know.
 /// Checks: PROTOCOL 71.
 #[test]
 #[ignore = "full: searches many seeds for planted bugs"]
 fn sim_late_orders_to_change_members_are_caught() {
-    let late = fusefs_raft_host::Planted { late_orders: true, ..fusefs_raft_host::Planted::default() };
+    let late = fusefs_raft_host::Injected { late_commands: true, ..fusefs_raft_host::Injected::default() };
     let (_, failed) = seeds(1_000, 400, |seed| run_moves(seed, raft(late)));
     let (seed, why) = failed.expect("late orders are not noticed within 400 seeds");
     println!("late orders: caught by seed {seed}: {}", why.lines().next().unwrap_or_default());
@@ -317,7 +316,7 @@ fn sim_a_dead_machine_is_evicted_and_a_paused_one_is_not() {
 #[test]
 #[ignore = "full: searches many seeds for planted bugs"]
 fn sim_an_eviction_without_a_fence_is_caught() {
-    // In these seeds one partition hears of the end late.
+    // In these seeds one partition learns of the end late.
     let found = [2, 5, 8].into_iter().find_map(|seed| run_unfenced_eviction(seed).err());
     assert_eq!(found.as_deref(), Some("a write of the holder lands after the standby has its lock"));
 }
@@ -327,25 +326,29 @@ fn sim_an_eviction_without_a_fence_is_caught() {
 #[ignore = "full: searches many seeds for planted bugs"]
 fn sim_bugs_of_moves_are_caught() {
     trace();
-    let none = fusefs_raft_host::Planted::default();
-    for (situation, planted, what) in [
-        (Situation::LoneVoter, raft(fusefs_raft_host::Planted { first_voters: true, ..none }), "acknowledged and lost"),
-        (Situation::CutWithLearner, raft(fusefs_raft_host::Planted { learner_votes: true, ..none }), "an old state"),
-        (Situation::ShortLog, raft(fusefs_raft_host::Planted { joiner_founds: true, ..none }), "the first entry"),
-        (Situation::RemovedReturns, Planted { stays_removed: true, ..Planted::default() }, "serves on"),
-        (Situation::LateJoin, raft(fusefs_raft_host::Planted { forgets_tombstones: true, ..none }), "replica anew"),
+    let none = fusefs_raft_host::Injected::default();
+    for (situation, injected, what) in [
+        (
+            Situation::LoneVoter,
+            raft(fusefs_raft_host::Injected { first_voters: true, ..none }),
+            "acknowledged and lost",
+        ),
+        (Situation::CutWithLearner, raft(fusefs_raft_host::Injected { learner_votes: true, ..none }), "an old state"),
+        (Situation::ShortLog, raft(fusefs_raft_host::Injected { joiner_bootstraps: true, ..none }), "the first entry"),
+        (Situation::RemovedReturns, Injected { stays_removed: true, ..Injected::default() }, "serves on"),
+        (Situation::LateJoin, raft(fusefs_raft_host::Injected { forgets_tombstones: true, ..none }), "replica anew"),
     ] {
         let (first, count) = some(100);
-        let (_, failed) = seeds(first, count, |seed| run_situation(seed, situation, Planted::default()));
+        let (_, failed) = seeds(first, count, |seed| run_situation(seed, situation, Injected::default()));
         assert!(failed.is_none(), "{situation:?}: {failed:?}");
-        let (_, failed) = seeds(1_000, 60, |seed| run_situation(seed, situation, planted));
+        let (_, failed) = seeds(1_000, 60, |seed| run_situation(seed, situation, injected));
         let (seed, why) = failed.unwrap_or_else(|| panic!("{situation:?}: not noticed within 60 seeds"));
         assert!(why.contains(what), "{situation:?}: seed {seed} failed for another reason: {why}");
         println!("{situation:?}: caught by seed {seed}: {why}");
     }
 }
 
-/// Each wrong way around a cut wire is caught for what it does, and not by chance.
+/// Each wrong way around a broken link is caught for what it does, and not by chance.
 #[test]
 #[ignore = "full: searches many seeds for planted bugs"]
 fn sim_wrong_ways_around_cut_wires_are_caught() {
@@ -389,10 +392,10 @@ fn sim_voters_without_memory_are_caught() {
     }
 }
 
-/// The oracles see a planted bug within some seeds.
-fn is_caught(what: &str, within: u64, planted: Planted) {
-    // Its seeds are its own: replay with the same planted bug.
-    let (_, failed) = seeds(1_000, within, |seed| run(SimPlan { planted, ..SimPlan::new(seed) }));
+/// The oracles see an injected bug within some seeds.
+fn is_caught(what: &str, within: u64, injected: Injected) {
+    // Its seeds are its own: replay with the same injected bug.
+    let (_, failed) = seeds(1_000, within, |seed| run(SimPlan { injected, ..SimPlan::new(seed) }));
     let (seed, why) = failed.unwrap_or_else(|| panic!("{what}: not noticed within {within} seeds"));
     println!("{what}: caught by seed {seed}: {}", why.lines().next().unwrap_or_default());
 }
@@ -408,9 +411,9 @@ fn sim_bugs_of_objects_the_trash_and_delegations_are_caught() {
         (SimWork::Trash, Faults { free_kept: true, ..none }, "the trash has kept file"),
         (SimWork::Delegations, Faults { no_guard: true, ..none }, "not linearizable"),
     ] {
-        let planted = Planted { state, ..Planted::default() };
+        let injected = Injected { state, ..Injected::default() };
         // A seed may stumble over the bug in another way first.
-        let play = |seed| match run(SimPlan { work, planted, ..SimPlan::new(seed) }) {
+        let play = |seed| match run(SimPlan { work, injected, ..SimPlan::new(seed) }) {
             Err(why) if !why.contains(what) => Ok(SimOutcome::default()),
             outcome => outcome,
         };
@@ -438,12 +441,12 @@ fn sim_lookups_under_leases_are_linearizable() {
         assert!(counts.get(needed) > 0, "in {count} seeds there were no {needed}");
     }
     assert!(counts.get("histories too hard to judge") * 20 <= count, "the search gives up too often");
-    let ignores = Planted { ignores_leases: true, ..Planted::default() };
-    for (what, planted, overdue) in
-        [("changes do not wait", ignores, 0), ("believed too long", Planted::default(), 300)]
+    let ignores = Injected { ignores_leases: true, ..Injected::default() };
+    for (what, injected, overdue) in
+        [("changes do not wait", ignores, 0), ("believed too long", Injected::default(), 300)]
     {
         let overdue = std::time::Duration::from_millis(overdue);
-        let (_, failed) = seeds(1_000, 20, |seed| run(SimPlan { planted, overdue, ..plan(seed) }));
+        let (_, failed) = seeds(1_000, 20, |seed| run(SimPlan { injected, overdue, ..plan(seed) }));
         let (seed, why) = failed.unwrap_or_else(|| panic!("{what}: not noticed within 20 seeds"));
         assert!(why.contains("not linearizable"), "{what}: seed {seed}: {why}");
         println!("leases, {what}: caught by seed {seed}");
@@ -454,8 +457,7 @@ fn sim_lookups_under_leases_are_linearizable() {
 fn sim_pauses_with_pending_changes_lose_nothing_and_grant_nothing_twice() {
     trace();
     let (first, count) = some(1);
-    let delegation_timeout_ms = MetanodeSettings::new("").delegation_timeout_ms;
-    let play = |seed| run_pending(SimPlan { delegation_timeout_ms, ..SimPlan::new(seed) });
+    let play = |seed| run_pending(SimPlan::new(seed));
     let (counts, failed) = seeds(first, count, play);
     if let Some((seed, why)) = failed {
         panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full sim_pauses_with");
@@ -468,25 +470,13 @@ fn sim_pauses_with_pending_changes_lose_nothing_and_grant_nothing_twice() {
     }
 }
 
-/// A leader that waits only 10 s for a silent delegate gives its names to others.
-#[test]
-#[ignore = "full: searches many seeds for planted bugs"]
-fn sim_pauses_beyond_a_short_delegation_timeout_are_caught() {
-    let play = |seed| run_pending(SimPlan { delegation_timeout_ms: 10_000, ..SimPlan::new(seed) });
-    let (seed, why) = seeds(1_000, 24, play).1.expect("a timeout of 10 s is not noticed within 24 seeds");
-    for what in ["contested succeeded twice", "and is lost"] {
-        assert!(why.contains(what), "seed {seed} failed, but not with {what:?}: {why}");
-    }
-    println!("a timeout of 10 s: caught by seed {seed}: {why}");
-}
-
 /// Checks: PROTOCOL 15.
 #[test]
 fn sim_dedupe_off_is_caught() {
     is_caught(
         "dedupe off",
         40,
-        Planted { state: Faults { no_dedupe: true, ..Faults::default() }, ..Planted::default() },
+        Injected { state: Faults { no_dedupe: true, ..Faults::default() }, ..Injected::default() },
     );
 }
 
@@ -494,49 +484,49 @@ fn sim_dedupe_off_is_caught() {
 #[test]
 fn sim_trusted_prepare_is_caught() {
     let state = Faults { no_locks: true, ..Faults::default() };
-    is_caught("apply trusts prepare", 200, Planted { state, ..Planted::default() });
+    is_caught("apply trusts prepare", 200, Injected { state, ..Injected::default() });
 }
 
 /// Checks: PROTOCOL 23.
 #[test]
 #[ignore = "full: searches many seeds for planted bugs"]
 fn sim_resumed_leader_is_caught() {
-    let mut planted = Planted::default();
-    planted.raft.resume_leader = true;
-    is_caught("a restarted leader resumes", 200, planted);
+    let mut injected = Injected::default();
+    injected.raft.resume_leader = true;
+    is_caught("a restarted leader resumes", 200, injected);
 }
 
 #[test]
 fn sim_acknowledging_before_the_sync_is_caught() {
-    let mut planted = Planted::default();
-    planted.raft.ack_before_sync = true;
-    is_caught("acknowledged before the sync", 200, planted);
+    let mut injected = Injected::default();
+    injected.raft.ack_before_sync = true;
+    is_caught("acknowledged before the sync", 200, injected);
 }
 
-fn raft(planted: fusefs_raft_host::Planted) -> Planted {
-    Planted { raft: planted, ..Planted::default() }
+fn raft(injected: fusefs_raft_host::Injected) -> Injected {
+    Injected { raft: injected, ..Injected::default() }
 }
 
 #[test]
 #[ignore = "full: searches many seeds for planted bugs"]
 fn sim_unheard_and_stale_clock_faults_are_caught() {
-    let planted = fusefs_raft_host::Planted::default();
-    is_caught("clocks that nobody compares", 60, raft(fusefs_raft_host::Planted { lone_clock: true, ..planted }));
-    let stays = fusefs_raft_host::Planted { clock_fault_stays: true, ..planted };
+    let injected = fusefs_raft_host::Injected::default();
+    is_caught("clocks that nobody compares", 60, raft(fusefs_raft_host::Injected { lone_clock: true, ..injected }));
+    let stays = fusefs_raft_host::Injected { clock_fault_stays: true, ..injected };
     is_caught("a clock fault that stays", 60, raft(stays));
-    is_caught("stamps of the future are refused", 60, Planted { refuse_ahead: true, ..Planted::default() });
+    is_caught("stamps of the future are refused", 60, Injected { refuse_ahead: true, ..Injected::default() });
 }
 
 #[test]
 #[ignore = "full: searches many seeds for planted bugs"]
 fn sim_unheard_and_stale_disk_faults_are_caught() {
-    let planted = fusefs_raft_host::Planted::default();
+    let injected = fusefs_raft_host::Injected::default();
     is_caught(
         "a hung disk that is not reported",
         200,
-        raft(fusefs_raft_host::Planted { silent_disk: true, ..planted }),
+        raft(fusefs_raft_host::Injected { silent_disk: true, ..injected }),
     );
-    let stays = fusefs_raft_host::Planted { disk_fault_stays: true, ..planted };
+    let stays = fusefs_raft_host::Injected { disk_fault_stays: true, ..injected };
     is_caught("a disk fault that stays", 200, raft(stays));
 }
 
@@ -546,7 +536,7 @@ fn sim_readers_under_read_leases_see_nothing_outdated_and_lose_no_open_file() {
     trace();
     let one = number("FUSEFS_SIM_SEED");
     let (first, count) = one.map_or((1, number("FUSEFS_SIM_SEEDS").unwrap_or(200).div_ceil(4)), |seed| (seed, 1));
-    let (counts, failed) = seeds(first, count, |seed| run_read_leases(seed, Planted::default(), None));
+    let (counts, failed) = seeds(first, count, |seed| run_read_leases(seed, Injected::default(), None));
     if let Some((seed, why)) = failed {
         panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full sim_readers");
     }
@@ -565,18 +555,18 @@ fn sim_readers_under_read_leases_see_nothing_outdated_and_lose_no_open_file() {
 #[test]
 #[ignore = "full: searches many seeds for planted bugs"]
 fn sim_bugs_of_read_leases_are_caught() {
-    let sound = Planted::default();
-    for (planted, bug, symptom) in [
-        (Planted { ignores_leases: true, ..sound }, None, "outdated"),
-        (Planted { leases_amid_changes: true, ..sound }, None, "outdated"),
+    let sound = Injected::default();
+    for (injected, bug, symptom) in [
+        (Injected { ignores_leases: true, ..sound }, None, "outdated"),
+        (Injected { leases_amid_changes: true, ..sound }, None, "outdated"),
         (sound, Some(ReadLeaseBug::Overdue), "outdated"),
         (sound, Some(ReadLeaseBug::IgnoresChanges), "outdated"),
         (sound, Some(ReadLeaseBug::IgnoresResets), "outdated"),
         (sound, Some(ReadLeaseBug::IgnoresOwnMutations), "outdated"),
         (sound, Some(ReadLeaseBug::ClosesKeptFiles), "was freed"),
     ] {
-        let (_, failed) = seeds(1_000, 60, |seed| run_read_leases(seed, planted, bug));
-        let (seed, why) = failed.unwrap_or_else(|| panic!("not noticed within 60 seeds: {bug:?}, {planted:?}"));
+        let (_, failed) = seeds(1_000, 60, |seed| run_read_leases(seed, injected, bug));
+        let (seed, why) = failed.unwrap_or_else(|| panic!("not noticed within 60 seeds: {bug:?}, {injected:?}"));
         assert!(why.contains(symptom), "{bug:?}: seed {seed}: {why}");
         println!("{bug:?}: caught by seed {seed}");
     }

@@ -24,10 +24,10 @@ use fusefs_meta_client::{Components, GrpcTransport, MetaClient};
 use fusefs_mount_host::point::MountSettings;
 use fusefs_types::{
     Clock, Hlc, Ino, Name,
-    answered::{AnsweredBatch, AnsweredBody, AnsweredOp},
     auth::ClusterToken,
     limits,
     ops::{Commit, CommitFile, Create, Delegate, NewNode, Piece, Write, WriteReply},
+    write_behind::{WriteBehindBatch, WriteBehindBody, WriteBehindOp},
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use std::{
@@ -185,21 +185,21 @@ impl PackClient {
     /// It keeps no shadow and no journal, so two cores make millions in minutes.
     /// `ops`: 1 makes them empty, 2 gives them a block.
     async fn make_in_batches(&self, dir: Ino, mut files: Range<u64>, ops: usize) -> Result<()> {
-        let answer = self.meta.write_internal(Write::Delegate(Delegate { dir, known: 0 })).await?;
-        let WriteReply::Delegated(given) = answer else { anyhow::bail!("{answer:?}") };
-        let (grant, mut mark, mut numbers) = (self.meta.grant(), given.mark, given.numbers);
+        let reply = self.meta.write_internal(Write::Delegate(Delegate { dir, known: 0 })).await?;
+        let WriteReply::Delegated(given) = reply else { anyhow::bail!("{reply:?}") };
+        let (grant, mut watermark, mut numbers) = (self.meta.grant(), given.watermark, given.numbers);
         let owner = grant.map.partitions.iter().find(|p| p.ranges.iter().any(|range| range.contains(dir.into())));
         let (session, token, partition) = (grant.session, grant.token, owner.context("no partition")?.id);
         while !files.is_empty() {
-            let inos = numbers.iter().flat_map(|(next, end)| *next..*end).take(limits::ANSWERED_OPS_MAX / ops);
+            let inos = numbers.iter().flat_map(|(next, end)| *next..*end).take(limits::WRITE_BEHIND_OPS_MAX / ops);
             let of_file = |(ino, n)| small_file(dir, Ino(ino), n).into_iter().take(ops);
-            let ops: Vec<AnsweredOp> = inos.zip(&mut files).flat_map(of_file).collect();
-            let (delegation, first, ends) = (given.delegation, mark + 1, files.is_empty());
-            mark += ops.len() as u64;
-            let batch = AnsweredBatch { session, token, delegation, first, ops, ends };
-            let answer = self.meta.send_answered(partition, &batch, &[]).await?;
-            ensure!(answer.mark == mark, "{answer:?}");
-            numbers = answer.numbers;
+            let ops: Vec<WriteBehindOp> = inos.zip(&mut files).flat_map(of_file).collect();
+            let (delegation, first, ends) = (given.delegation, watermark + 1, files.is_empty());
+            watermark += ops.len() as u64;
+            let batch = WriteBehindBatch { session, token, delegation, first, ops, ends };
+            let reply = self.meta.send_write_behind(partition, &batch, &[]).await?;
+            ensure!(reply.watermark == watermark, "{reply:?}");
+            numbers = reply.numbers;
         }
         Ok(())
     }
@@ -217,13 +217,14 @@ fn block(number: u64) -> Bytes {
 }
 
 /// The two operations that make file `n`.
-fn small_file(parent: Ino, ino: Ino, n: u64) -> [AnsweredOp; 2] {
+fn small_file(parent: Ino, ino: Ino, n: u64) -> [WriteBehindOp; 2] {
     let (name, node) = (Name::new(format!("file-{n:09}")).expect("a short name"), NewNode::File);
     let create = Create { parent, name, node, mode: 0o644, masked: 0, uid: 0, gid: 0, exclusive: true };
     let pieces = vec![Piece::Inline { offset: 0, bytes: block(n) }];
     let file = CommitFile { ino, trunc_seq: 0, pieces, mtime: None, grow_to: BLOCK, kill_priv: false, set: None };
     let told = Hlc(SystemClock.wall_ns());
-    let op = |makes, write| AnsweredOp { told, makes, print: 0, found: Vec::new(), body: AnsweredBody::Write(write) };
+    let op =
+        |makes, write| WriteBehindOp { told, makes, print: 0, found: Vec::new(), body: WriteBehindBody::Write(write) };
     [op(ino, Write::Create(create)), op(Ino(0), Write::Commit(Commit { files: vec![file] }))]
 }
 

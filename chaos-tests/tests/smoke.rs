@@ -13,7 +13,7 @@ use crate::{
     backup::{json, run},
     eviction::Application,
     swarm::{
-        choices::{Event, Setup, draw},
+        choices::{Event, Race, Setup, draw},
         run_seeds,
     },
 };
@@ -64,7 +64,7 @@ fn kill_each_metanode(stack: &mut Stack) -> Result<()> {
     })
 }
 
-/// Runs a shell script in the top directory of a mount, and returns its output.
+/// Runs a shell script in the root directory of a mount, and returns its output.
 fn shell(stack: &Stack, mount: usize, script: &str) -> Result<String> {
     sh(stack.at(mount), "sh", &["-ec", script])
 }
@@ -73,12 +73,18 @@ fn random(seed: u64, len: usize) -> Vec<u8> {
     Rng::new(seed, 0).bytes(len)
 }
 
-/// It takes the first seed that has a kill, needs neither versitygw nor an earlier release, and has no long wait.
+/// It takes the first seed that has a kill, needs no versitygw, SQLite or earlier release, and has no long wait.
 #[test]
 fn a_seed_of_the_swarm_finds_no_violation() -> Result<()> {
     let is_suitable = |seed: &u64| {
         let choices = draw(*seed);
-        let unwanted = [Setup::Imported.into(), Setup::LastRelease.into(), Setup::Paged.into(), Event::Eviction.into()];
+        let unwanted = [
+            Setup::Imported.into(),
+            Setup::LastRelease.into(),
+            Setup::Paged.into(),
+            Event::Eviction.into(),
+            Race::WalDatabase.into(),
+        ];
         choices.contains(&Event::KillClient.into()) && !unwanted.iter().any(|choice| choices.contains(choice))
     };
     let mut seed = (1..1000).find(is_suitable);

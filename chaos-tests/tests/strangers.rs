@@ -1,5 +1,5 @@
-//! Strangers at the ports of a cluster whose mount works: idle connections, slow ones, and long requests without a
-//! credential. They cost the servers a bounded amount of memory. Real processes.
+//! Unauthenticated clients at the ports of a cluster whose mount works: idle connections, slow ones, and long requests
+//! without a credential. They cost the servers a bounded amount of memory. The test uses real processes.
 
 use crate::rotation::Load;
 use anyhow::{Context, Result, ensure};
@@ -22,7 +22,7 @@ const CHUNK: &[u8] = &[0; 64 << 10];
 const CHUNKS: usize = 127;
 /// What all of them together may cost a server. Without limits the long requests alone take 4 GB.
 const COST_MAX: u64 = 512 << 20;
-/// A server may end the connection instead of an answer.
+/// A server may end the connection instead of replying.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Most resident bytes that a process has had until now.
@@ -55,7 +55,7 @@ async fn long_request(addr: &str, method: &str) -> Result<()> {
 }
 
 #[test]
-fn strangers_cost_a_bounded_amount_of_memory_while_mounts_go_on() -> Result<()> {
+fn unauthenticated_callers_cost_a_bounded_amount_of_memory_while_mounts_go_on() -> Result<()> {
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;

@@ -7,6 +7,8 @@ mod conflicts;
 mod copies;
 #[path = "supervise/fstab.rs"]
 mod fstab;
+#[path = "supervise/images.rs"]
+mod images;
 #[path = "supervise/left.rs"]
 mod left;
 #[path = "supervise/pages.rs"]
@@ -171,7 +173,7 @@ fn the_supervisor_may_die_in_the_middle_of_a_hand_over() -> Result<()> {
     ends_cleanly(&stack, 0)
 }
 
-/// Kills the supervisor before it hears of an upgrade, while it has two clients, or when the new one serves.
+/// Kills the supervisor before it learns of an upgrade, while it has two clients, or when the new one serves.
 #[test]
 fn the_supervisor_may_die_in_the_middle_of_an_upgrade() -> Result<()> {
     const GAPS_MS: [u8; 8] = [0, 10, 20, 30, 45, 60, 90, 150];
@@ -186,7 +188,7 @@ fn the_supervisor_may_die_in_the_middle_of_an_upgrade() -> Result<()> {
             let _ = nix::poll::poll(&mut [], gap); // the moment is what is tried here
             sigkill(before.supervisor)?;
             app.work().with_context(|| format!("{gap} ms: {}", client.child.log_tail()))?;
-            // It fails with the supervisor that it asked. The next one may have got the order, and carries it out.
+            // It fails with the supervisor that it asked. The next one may have got the command, and carries it out.
             Ok(upgrade.join().map_err(|_| anyhow::anyhow!("a panic"))??.status.success())
         })?;
         println!("{gap} ms: upgraded: {upgraded}");
@@ -258,7 +260,7 @@ fn a_stopped_keeper_does_not_stop_a_new_client() -> Result<()> {
 
 /// If the disk refuses even the journal's header, the mount goes on without a journal, and the supervisor does not
 /// start the client again and again. Data that is in the journal only is neither lost nor passed over: the mount
-/// answers ESTALE until the next mount writes that data.
+/// returns ESTALE until the next mount writes that data.
 /// Checks: SEMANTICS journal-disks.
 #[test]
 fn a_journal_whose_header_is_refused_stops_only_a_mount_that_needs_it() -> Result<()> {
@@ -728,7 +730,7 @@ fn the_keeper_keeps_what_it_confirmed_and_survives_rubbish() -> Result<()> {
     file.write_all_at(b"through the keeper", 0)?;
     channel.put("fuse", &KeptItem { bytes: b"x".to_vec(), fd: Some(file.into()) })?;
     channel.put("init", &KeptItem { bytes: vec![7; ITEM_BYTES_MAX], fd: None })?;
-    // What strangers send costs them their connection and nothing else.
+    // What unknown clients send costs them their connection and nothing else.
     let mut seed = 20_261_121_u64;
     for round in 0..500 {
         let bad = fusefs_mount_host::sys::connect_to(&keeper.socket)?;
@@ -814,7 +816,7 @@ fn a_mount_whose_session_has_ended_answers_estale_and_unmounts() -> Result<()> {
         Ok(open.is_err_and(|e| e.raw_os_error() == Some(libc::ESTALE)))
     })
     .with_context(|| client.child.log_tail())?;
-    // Nothing hangs, and the successor of a client that is killed now answers the same.
+    // Nothing hangs, and the successor of a client that is killed now gives the same reply.
     sigkill(wait_complete(client)?.client)?;
     let again = fs::metadata(stack.at(0).join("f"));
     ensure!(again.as_ref().is_err_and(|e| e.raw_os_error() == Some(libc::ESTALE)), "{again:?}");

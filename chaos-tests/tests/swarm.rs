@@ -5,9 +5,11 @@
 
 pub mod calls;
 pub mod choices;
+mod clocks;
 mod ending;
 mod events;
 mod full_disk;
+mod holders;
 mod idioms;
 mod imports;
 mod inline_budget;
@@ -23,8 +25,8 @@ use fusefs_chaos_tests::{replay::now_ns, wires::Network};
 use run_log::RunLog;
 use std::time::SystemTime;
 
-/// Seeds of the default tier. None has a mount of the last release, which only the full tier builds.
-const FIXED_SEEDS: [u64; 2] = [20127, 286];
+/// The seed that CI runs. It has no long wait.
+const FIXED_SEED: u64 = 286;
 /// The full tier takes its seeds from so many, and runs at most so many of them.
 const CANDIDATES: (u64, usize) = (2000, 24);
 
@@ -58,8 +60,7 @@ pub fn run_seeds(mut next: impl FnMut(&Coverage) -> Option<u64>) -> Result<Cover
 fn seeds_give_only_answers_that_the_semantics_allow() -> Result<()> {
     let (seed, seconds, began) = (number("FUSEFS_SWARM_SEED")?, number("FUSEFS_SWARM_SECONDS")?, now_ns());
     let mut seeds: Box<dyn Iterator<Item = u64>> = match (seed, seconds) {
-        (None, None) => Box::new(FIXED_SEEDS.into_iter()),
-        (Some(seed), None) => Box::new([seed].into_iter()),
+        (seed, None) => Box::new([seed.unwrap_or(FIXED_SEED)].into_iter()),
         (first, Some(seconds)) => {
             let first = first.unwrap_or(SystemTime::UNIX_EPOCH.elapsed()?.as_micros() as u64);
             Box::new((first..).take_while(move |_| (now_ns() - began) / 1_000_000_000 < seconds))

@@ -1,5 +1,5 @@
-//! `fusefs top` and `fusefs trace` as people see them: on a terminal, while applications work. The terminal is `tmux`,
-//! which tells what is on it.
+//! `fusefs top` and `fusefs trace` as users see them: on a terminal, while applications work. The terminal is `tmux`,
+//! which reports what is on it.
 
 use crate::looks::while_busy;
 use anyhow::{Context, Result, bail, ensure};
@@ -224,13 +224,13 @@ fn a_snapshot_is_deleted_only_when_its_name_is_typed() -> Result<()> {
     let stack = Stack::start(TWO)?;
     stack.fusefs(&["volume", "create", "home"])?;
     stack.fusefs(&["snapshot", "create", "home", "monday", "--now"])?;
-    for (answer, outcome) in [("no", "nothing was done"), ("monday", "is deleted")] {
-        let terminal = Terminal::start(&stack, answer, "snapshot delete monday")?;
+    for (reply, outcome) in [("no", "nothing was done"), ("monday", "is deleted")] {
+        let terminal = Terminal::start(&stack, reply, "snapshot delete monday")?;
         let shows = |text| terminal.shows(|screen| screen.find(text).map(drop).context(text));
         shows("Type `monday`")?;
-        terminal.types(answer)?;
+        terminal.types(reply)?;
         shows(outcome)?;
-        ensure!(stack.fusefs(&["snapshot", "list"])?.contains("monday") == (answer == "no"));
+        ensure!(stack.fusefs(&["snapshot", "list"])?.contains("monday") == (reply == "no"));
     }
     Ok(())
 }
@@ -243,13 +243,13 @@ fn backups_are_dropped_only_when_the_name_of_their_volume_is_typed() -> Result<(
     stack.fusefs(&["snapshot", "create", "home", "monday", "--now"])?;
     stack.fusefs(&["snapshot", "create", "home", "monday", "--now", "--replace"])?;
     fusefs_chaos_tests::replay::nemesis::pause(Duration::from_millis(1100));
-    for (name, option, question) in [
+    for (name, option, query) in [
         ("off", "--backup off", "Drop the 1 backup(s) of home?"),
         ("short", "--backup-keep 1s", "Drop the 1 backup(s) of home that are older than 1 s?"),
     ] {
         let terminal = Terminal::start(&stack, name, &format!("volume set home {option}"))?;
         let shows = |text| terminal.shows(|screen| screen.find(text).map(drop).context(text));
-        shows(question)?;
+        shows(query)?;
         terminal.types("no")?;
         shows("nothing was done")?;
         ensure!(stack.fusefs(&["backup", "list"])?.contains("home@1"));
@@ -270,11 +270,10 @@ fn a_shorter_retention_purges_the_trash_only_after_a_question() -> Result<()> {
     fs::remove_file(stack.at(0).join("file"))?;
     let is_kept = || Ok(stack.fusefs(&["volume", "show", "home"])?.contains(" in 1 inodes"));
     eventually(SOON, is_kept)?;
-    for (keep, question) in [("off", "has 1 file(s). Purge them?"), ("6m", "Purge those deleted more than 6 min ago?")]
-    {
+    for (keep, query) in [("off", "has 1 file(s). Purge them?"), ("6m", "Purge those deleted more than 6 min ago?")] {
         let terminal = Terminal::start(&stack, keep, &format!("volume set home --trash {keep}"))?;
         let shows = |text| terminal.shows(|screen| screen.find(text).map(drop).context(text));
-        shows(question)?;
+        shows(query)?;
         terminal.types("no")?;
         shows("nothing was done")?;
     }

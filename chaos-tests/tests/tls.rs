@@ -1,12 +1,12 @@
 //! TLS between the parts of a cluster: what an eavesdropper gets, and changes while applications work.
 
-use crate::rotation::Load;
+use crate::{backup::run, rotation::Load};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     capture::{self, Capture},
     replay::now_ns,
     secrets::renew_certificate,
-    stack::{Stack, eventually, scratch},
+    stack::{BUCKET, Stack, eventually, scratch},
 };
 use fusefs_local_cluster::{ClusterDir, Shape};
 use std::{
@@ -28,7 +28,7 @@ const EACH: usize = 3;
 
 /// What an eavesdropper has of a cluster at work.
 struct Overheard {
-    /// At how many masters and at how many metanodes each secret was heard.
+    /// At how many masters and at how many metanodes each secret was captured.
     told: BTreeMap<&'static str, (usize, usize)>,
     /// Bytes at the server that had the fewest.
     least: usize,
@@ -40,7 +40,7 @@ fn addresses(dir: &ClusterDir) -> Result<Vec<SocketAddr>> {
     [dir.master_addrs(), dir.metanode_addrs()].concat().iter().map(|addr| Ok(addr.parse()?)).collect()
 }
 
-/// Asks a server as docs/security/tls.md tells people to.
+/// Queries a server as docs/security/tls.md tells operators to.
 fn curl(stack: &Stack, tls: bool, server: SocketAddr, path: &str, token: &str) -> Result<()> {
     let mut curl = Command::new("curl");
     curl.args(["--silent", "--show-error", "--fail", "--noproxy", "*", "--connect-to", &format!("fusefs:1:{server}")]);
@@ -53,7 +53,7 @@ fn curl(stack: &Stack, tls: bool, server: SocketAddr, path: &str, token: &str) -
     Ok(())
 }
 
-/// Has mounts, people and monitoring use a cluster; returns what must not be heard.
+/// Has mounts, operators and monitoring use a cluster; returns what must not be overheard.
 fn work(stack: &mut Stack, tls: bool) -> Result<Vec<(&'static str, Vec<u8>)>> {
     stack.fusefs(&["volume", "create", VOLUME])?;
     stack.mount(VOLUME, &[])?;
@@ -66,7 +66,7 @@ fn work(stack: &mut Stack, tls: bool) -> Result<Vec<(&'static str, Vec<u8>)>> {
         Ok(true)
     })?;
     for (i, server) in addresses(&stack.dir)?.into_iter().enumerate() {
-        // A master that follows may not have heard of the token yet.
+        // A master that follows may not have learned of the token yet.
         eventually(SOON, || curl(stack, tls, server, "/metrics", &reader).map(|()| true))?;
         if i < EACH {
             curl(stack, tls, server, "/v1/volumes", &cluster)?;
@@ -127,7 +127,7 @@ fn an_eavesdropper_gets_neither_token_nor_key_nor_data() -> Result<()> {
         ("the cluster token", EACH, EACH),
         ("the token of monitoring", EACH, EACH),
         ("the key of the store", 1, 1),
-        // The mount tells one of them, and raft the others.
+        // The mount sends it to one of them, and raft to the others.
         ("the bytes of the file", 0, EACH),
         ("an answer over HTTP", EACH, 0),
         ("metrics", EACH, EACH),
@@ -144,14 +144,30 @@ fn an_eavesdropper_gets_neither_token_nor_key_nor_data() -> Result<()> {
 
 /// Checks: SEMANTICS authentication.
 #[test]
-fn a_store_in_plain_text_off_loopback_is_a_problem_unless_it_is_wanted() -> Result<()> {
-    for wanted in [false, true] {
-        let env = [("FUSEFS_INSECURE", "true"), ("FUSEFS_INSECURE_STORES", if wanted { "true" } else { "false" })];
-        // No loopback address, and yet this machine.
-        let front = |s3: &str| Ok(s3.replace("127.0.0.1", "0.0.0.0"));
-        let said = Stack::start_behind(Shape { masters: 1, metanodes: 1 }, &env, front)?.status()?;
-        let named = said.contains("! store main is reached in plain text");
-        ensure!(said.contains("\ncluster ") && named != wanted, "wanted: {wanted}\n{said}");
+fn a_new_store_in_plain_text_off_loopback_is_refused_unless_it_is_wanted() -> Result<()> {
+    // No loopback address, and yet this machine.
+    let front = |s3: &str| Ok(s3.replace("127.0.0.1", "0.0.0.0"));
+    let env = [("FUSEFS_INSECURE_STORES", "true")];
+    let mut stack = Stack::start_behind(Shape { masters: 1, metanodes: 1 }, &env, front)?;
+    let is_reported = |stack: &Stack| anyhow::Ok(stack.status()?.contains("! store main is reached in plain text"));
+    ensure!(!is_reported(&stack)?);
+
+    let master = stack.servers.masters.remove(0);
+    stack.servers.masters.push(master.env("FUSEFS_INSECURE_STORES", "false"));
+    stack.servers.masters[0].stop();
+    stack.servers.masters[0].start()?;
+    eventually(Duration::from_secs(60), || is_reported(&stack))?;
+    let (open, local) = (format!("http://{}/{BUCKET}", stack.store), format!("{}/{BUCKET}", stack.s3.endpoint));
+    run(&stack, &format!("store add main {open}"))?;
+    run(&stack, &format!("store add local {local}/local"))?;
+    for line in [
+        format!("store add new {open}/new"),
+        format!("store add new {local}/new --sts http://{}", stack.store),
+        format!("store keys local --sts http://{}", stack.store),
+        format!("store set-address local {open}/local"),
+    ] {
+        let refusal = run(&stack, &line).err().with_context(|| format!("`{line}` succeeds"))?;
+        ensure!(format!("{refusal:#}").contains("insecure_stores"), "{refusal:#}");
     }
     Ok(())
 }
@@ -160,9 +176,9 @@ fn a_store_in_plain_text_off_loopback_is_a_problem_unless_it_is_wanted() -> Resu
 fn ask_in_plain_text(addr: &str) -> Result<String> {
     let mut stream = TcpStream::connect(addr)?;
     stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer.lines().next().unwrap_or_default().to_owned())
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply)?;
+    Ok(reply.lines().next().unwrap_or_default().to_owned())
 }
 
 /// Starts the servers again, one after the other, as an operator does.
@@ -194,8 +210,8 @@ fn a_cluster_goes_over_to_tls_and_renews_its_certificates_under_load() -> Result
         ensure!(ask_in_plain_text(&servers[3])?.contains("401"), "plain text ends before its time");
         restart(&mut stack, load)?;
         for server in &servers {
-            let answer = ask_in_plain_text(server)?;
-            ensure!(answer.contains("426"), "{server} still takes plain text: {answer}");
+            let reply = ask_in_plain_text(server)?;
+            ensure!(reply.contains("426"), "{server} still takes plain text: {reply}");
         }
         let said = stack.status()?;
         ensure!(said.contains("\ncluster "), "no command gets through: {said}");

@@ -161,13 +161,13 @@ fn a_full_volume_gives_up_the_oldest_names_and_refuses_by_living_bytes() -> Resu
     old.iter().try_for_each(|name| fs::remove_file(root.join(name)))?;
     ensure!(kept()? == old, "there is room for all of them");
 
-    // Together with the trash these do not fit. The mount hears a little later that the removed files do not count.
+    // Together with the trash these do not fit. The mount learns a little later that the removed files do not count.
     for n in 0..24 {
         eventually(SOON, || Ok(write("new", n).map(|()| true)?))?;
     }
-    eventually(SOON, || Ok(stack.objects()?.len() <= 30)).context("the bucket has more than 95 % of the capacity")?;
+    eventually(SOON, || Ok(stack.objects()?.len() <= 32)).context("the bucket has more than the capacity")?;
     let left = kept()?;
-    ensure!(!left.is_empty() && left.len() <= 6 && old.ends_with(&left), "not the newest are kept: {left:?}");
+    ensure!(left.len() == 8 && old.ends_with(&left), "not the newest are kept: {left:?}");
     stack.fusefs(&["trash", "restore", &point, "old15"])?;
     ensure!(fs::read(root.join("old15"))? == vec![15; 1 << 20], "old15 has other bytes");
 
@@ -177,6 +177,36 @@ fn a_full_volume_gives_up_the_oldest_names_and_refuses_by_living_bytes() -> Resu
     for n in 0..24 {
         ensure!(fs::read(root.join(format!("new{n:02}")))? == vec![n; 1 << 20], "new{n:02} has other bytes");
     }
+    Ok(())
+}
+
+/// Checks: SEMANTICS trash.
+#[test]
+fn a_tree_that_is_removed_from_a_full_volume_stays_until_writes_need_its_room() -> Result<()> {
+    let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
+    stack.fusefs(&["volume", "create", "home", "--capacity", "16MiB"])?;
+    eventually(SOON, || stack.fusefs(&["volume", "set", "home", "--trash", "1h"]).map(|_| true))?;
+    stack.mount("home", &[])?;
+    let (root, point) = (stack.at(0), stack.at(0).display().to_string());
+    fs::create_dir_all(root.join("old/below"))?;
+    let write = |name: String| fs::write(root.join(name), vec![7; 1 << 20]);
+    (0..16).try_for_each(|n| write(format!("old/below/{n}")))?;
+    until_old(&root.join("old/below/15"))?;
+    fs::remove_dir_all(root.join("old"))?;
+    let kept = |size: &str| {
+        let shown = || stack.fusefs(&["volume", "show", "home"]);
+        eventually(SOON, || Ok(shown()?.contains(size))).with_context(|| format!("{:?}", shown()))
+    };
+    kept("16.0 MiB in 18 inodes, kept")?;
+    let purged = eventually(Duration::from_secs(3), || Ok(list(root)?.len() < 18));
+    ensure!(purged.is_err(), "the trash was purged without a write");
+
+    // The mount learns a little later that the removed files do not count.
+    (0..6).try_for_each(|n| eventually(SOON, || Ok(write(format!("new{n}")).map(|()| true)?)))?;
+    eventually(SOON, || Ok(list(root)?.len() <= 12))?;
+    stack.fusefs(&["trash", "restore", &point, "old"])?;
+    let restored = fs::read_dir(root.join("old/below"))?.map(|file| fs::read(file?.path()));
+    ensure!(restored.collect::<Result<Vec<_>, _>>()? == vec![vec![7; 1 << 20]; 10]);
     Ok(())
 }
 
@@ -221,5 +251,24 @@ fn users_restore_their_own_files_and_no_others() -> Result<()> {
         Ok(())
     })?;
     ensure!(list(root)?.len() == 1, "root sees what is left");
+    Ok(())
+}
+
+#[test]
+fn names_reach_the_terminal_escaped() -> Result<()> {
+    let stack = stack(1)?;
+    let (file, point) = (stack.at(0).join("a\x1b[2J\nb"), stack.at(0).display().to_string());
+    fs::write(&file, "old")?;
+    until_old(&file)?;
+    fs::remove_file(&file)?;
+    fs::write(&file, "new")?;
+    // The first one fails, because the name is taken.
+    for words in ["restore", "empty --dry-run", "restore --suffix .old --dry-run", "restore --suffix .old"] {
+        let mut args = Vec::from_iter(["trash"].into_iter().chain(words.split(' ')));
+        args.extend([point.as_str(), "a*"]);
+        let out = stack.fusefs_raw(&args)?;
+        let said = String::from_utf8([out.stdout, out.stderr].concat())?;
+        ensure!(said.contains(r"/a\u{1b}[2J\nb") && !said.contains('\x1b'), "{words}: {said:?}");
+    }
     Ok(())
 }

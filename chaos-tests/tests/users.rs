@@ -5,6 +5,8 @@
 
 #[path = "users/dev.rs"]
 mod dev;
+#[path = "users/privacy.rs"]
+mod privacy;
 
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{

@@ -1,6 +1,6 @@
-//! Cut wires, sick disks and a sick store under real processes, in a network of the test's own. While a fault lasts,
-//! applications go on working, and `fusefs status` names it; afterwards status forgets it. The test prints one line for
-//! each fault.
+//! Broken links, degraded disks and a degraded store under real processes, in a network of the test's own. While a
+//! fault lasts, applications go on working, and `fusefs status` names it; afterwards status forgets it. The test prints
+//! one line for each fault.
 //!
 //! `FUSEFS_ALL_FAULTS=1` is the long form, with the faults of `wires/long.rs`. `FUSEFS_WIRES=TEXT` takes only the
 //! faults whose names contain it (several: `A|B`), `FUSEFS_MASTERS_AWAY_SECONDS=n` keeps all masters away for that
@@ -24,8 +24,8 @@ use fusefs_chaos_tests::{
         Network, Wire, Wires,
     },
 };
-use fusefs_local_cluster::{Shape, send_signal, system::PLANTED_CLOCKS};
-use fusefs_raft_host::PLANTED_DISKS;
+use fusefs_local_cluster::{Shape, send_signal, system::INJECTED_CLOCKS};
+use fusefs_raft_host::INJECTED_DISKS;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -84,7 +84,7 @@ struct Work {
     rounds: [AtomicU64; ALL.end],
     longest_ms: [AtomicU64; ALL.end],
     errors: Mutex<Vec<String>>,
-    /// ENOSPC is a right answer now.
+    /// ENOSPC is a correct result now.
     may_be_full: AtomicBool,
     /// Rounds that have ended so.
     refused: AtomicU64,
@@ -302,7 +302,7 @@ impl Faults<'_> {
     }
 
     /// Gives a server a slow disk or a wrong clock while `during` runs.
-    fn planted(&self, dir: &Path, server: End, ms: i64, during: impl FnOnce() -> Result<f64>) -> Result<Seen> {
+    fn injected(&self, dir: &Path, server: End, ms: i64, during: impl FnOnce() -> Result<f64>) -> Result<Seen> {
         let file = dir.join(self.pid(server)?.to_string());
         fs::write(&file, ms.to_string())?;
         let lasted = during();
@@ -313,7 +313,7 @@ impl Faults<'_> {
     fn slow_disk(&self, ms: i64, says: &str) -> Result<Seen> {
         let node = Metanode(self.busiest()?);
         let words = [&*self.addr(node)?, "the disk of its data directory", says];
-        self.planted(&self.disks, node, ms, || self.lasts(&words, ALL, Duration::ZERO))
+        self.injected(&self.disks, node, ms, || self.lasts(&words, ALL, Duration::ZERO))
     }
 
     /// The store hangs until the mount's log says so. That is shorter than a close waits.
@@ -344,7 +344,7 @@ impl Faults<'_> {
         Ok(Seen { named: lasted?, hits: hits() - before })
     }
 
-    /// Stops these processes with SIGSTOP while `during` runs: they accept connections and do not answer.
+    /// Stops these processes with SIGSTOP while `during` runs: they accept connections and do not respond.
     fn stopped(pids: &[u32], during: impl FnOnce() -> Result<f64>) -> Result<Seen> {
         let signal = |signal| pids.iter().try_for_each(|pid| send_signal(Pid::from_raw(*pid as i32), signal));
         signal(Signal::SIGSTOP)?;
@@ -448,7 +448,7 @@ impl Faults<'_> {
 
 /// Plays all faults beside the applications. It waits for their threads with a limit: one may hang in the kernel until
 /// the mount is gone.
-fn with_applications(stack: &mut Stack, gate: &TcpGate, wires: Wires, planted: [PathBuf; 2]) -> Result<()> {
+fn with_applications(stack: &mut Stack, gate: &TcpGate, wires: Wires, injected: [PathBuf; 2]) -> Result<()> {
     let (at, work) = (stack.at(0).to_path_buf(), Arc::new(Work::default()));
     let shell = Shell::start(&stack.env())?;
     let start = |n: usize| {
@@ -456,7 +456,7 @@ fn with_applications(stack: &mut Stack, gate: &TcpGate, wires: Wires, planted: [
         fs::create_dir(&dir).map(|()| std::thread::spawn(move || work.run(n, &dir)))
     };
     let threads = ALL.map(start).collect::<Result<Vec<_>, _>>()?;
-    let [disks, clocks] = planted;
+    let [disks, clocks] = injected;
     let mut faults = Faults { stack, gate, wires, work: &work, shell, disks, clocks, small: Small::default() };
     let failed = faults.all();
     work.stop.store(true, Relaxed);
@@ -476,11 +476,11 @@ fn cut_wires_are_pauses_and_are_named() -> Result<()> {
     let mut gate = None;
     let shape = Shape { masters: MASTERS, metanodes: METANODES };
     let (disks, clocks) = (scratch()?, scratch()?);
-    let planted = [disks.path().to_owned(), clocks.path().to_owned()];
-    let [of_disks, of_clocks] = planted.each_ref().map(|dir| dir.display().to_string());
-    let mut env = vec![(PLANTED_DISKS, &*of_disks)];
+    let injected = [disks.path().to_owned(), clocks.path().to_owned()];
+    let [of_disks, of_clocks] = injected.each_ref().map(|dir| dir.display().to_string());
+    let mut env = vec![(INJECTED_DISKS, &*of_disks)];
     // This one costs each look at a clock a system call.
-    env.extend(is_long_form().then_some((PLANTED_CLOCKS, &*of_clocks)));
+    env.extend(is_long_form().then_some((INJECTED_CLOCKS, &*of_clocks)));
     let mut stack = Stack::start_behind(shape, &env, |endpoint| {
         let started = TcpGate::start(endpoint.trim_start_matches("http://"))?;
         let front = format!("http://{}", started.addr);
@@ -490,7 +490,7 @@ fn cut_wires_are_pauses_and_are_named() -> Result<()> {
     stack.fusefs(&["volume", "create", "vol"])?;
     stack.mount_supervised("vol", &["--no-protect"], &[])?;
     let wires = Wires::new(network, &stack.dir, &stack.store)?;
-    let result = with_applications(&mut stack, &gate.context("no gate")?, wires, planted);
+    let result = with_applications(&mut stack, &gate.context("no gate")?, wires, injected);
     if let (Err(_), Some(to)) = (&result, std::env::var_os("FUSEFS_CHAOS_LOGS")) {
         fs::create_dir_all(&to)?;
         let (logs, to) = (stack.dir.root().join("log"), to.to_string_lossy().into_owned());

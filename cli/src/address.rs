@@ -1,4 +1,4 @@
-//! Addresses of servers as people type them. They are checked before anything is dialled.
+//! Addresses of servers as users type them. They are checked before anything is dialled.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 

@@ -168,6 +168,9 @@ pub enum CliCommand {
     /// Vouch for a mount's machine (started by `fusefs mount`).
     #[command(hide = true)]
     Vouch(PartArgs),
+    /// Vouch for a keeper's mounts (started by it).
+    #[command(hide = true)]
+    KeeperVouch(KeeperArgs),
     /// Run the CSI driver for Kubernetes and other orchestrators.
     ///
     /// The driver serves the Container Storage Interface 1.12 as csi.fusefs.io. StorageClass parameters: store, inodes,

@@ -62,7 +62,7 @@ impl Contexts {
 
     fn read_at(dir: &Path) -> Result<Contexts> {
         let path = dir.join(FILE);
-        let text = match fs::read_to_string(&path) {
+        let text = match fusefs_wire::read_config_text(&path) {
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Contexts::default()),
             text => text.with_context(|| format!("reading the contexts in {}", path.display()))?,
         };
@@ -133,7 +133,7 @@ pub fn dev() -> Option<SavedCluster> {
 fn dev_at(dir: &Path) -> Option<SavedCluster> {
     let path = dir.join(DEV_FILE);
     match File::open(&path).ok()?.try_lock_shared() {
-        Err(TryLockError::WouldBlock) => toml::from_str(&fs::read_to_string(&path).ok()?).ok(),
+        Err(TryLockError::WouldBlock) => toml::from_str(&fusefs_wire::read_config_text(&path).ok()?).ok(),
         _ => None, // it was killed, or has ended
     }
 }

@@ -7,7 +7,6 @@ mod address;
 #[cfg(target_os = "linux")]
 mod allocator;
 mod args;
-mod bench;
 mod cluster;
 mod cmd;
 mod contexts;
@@ -15,16 +14,13 @@ mod done;
 mod home;
 mod logging;
 mod misuse;
+mod networking;
 mod panics;
-#[cfg(target_os = "linux")]
-mod place;
 mod process;
 mod progress;
 mod resolve;
-mod scrape;
 mod show;
 mod table;
-mod wires;
 
 use anyhow::{Context, Result};
 use std::{ffi::OsString, process::ExitCode};
@@ -37,8 +33,8 @@ const HELPER_FAILED: u8 = 32;
 
 fn main() -> ExitCode {
     panics::end_the_process();
-    let planted = fusefs_types::hooks::variable("FUSEFS_PLANT_BUILD").and_then(|commit| commit.into_string().ok());
-    fusefs_types::build::Build::set_own(planted.as_deref().unwrap_or(env!("FUSEFS_BUILT_FROM")));
+    let injected = fusefs_types::hooks::variable("FUSEFS_PLANT_BUILD").and_then(|commit| commit.into_string().ok());
+    fusefs_types::build::Build::set_own(injected.as_deref().unwrap_or(env!("FUSEFS_BUILT_FROM")));
     #[cfg(target_os = "linux")]
     {
         process::keep_secrets();
@@ -82,11 +78,6 @@ fn exit_code(ended: Result<ExitCode>, helper: bool) -> ExitCode {
 
 /// Under the name `mount.fusefs` the arguments come from mount(8).
 fn execute(args: &[OsString], helper: bool) -> Result<ExitCode> {
-    if helper {
-        for flag in cmd::unknown_flags(args) {
-            eprintln!("warning: mount.fusefs ignores {flag}; it knows -r, -f, -s, -n, -v and -o OPTIONS");
-        }
-    }
     if helper && cmd::is_remount(args) {
         #[cfg(target_os = "linux")]
         return cmd::remount(&cmd::from_mount_helper(args)?, cmd::is_dry_run(args)).map(|()| ExitCode::SUCCESS);

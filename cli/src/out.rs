@@ -4,7 +4,9 @@
 
 use std::{
     fmt::Arguments,
+    fs::{File, Permissions},
     io::{self, ErrorKind, Write},
+    os::{fd::AsFd, unix::fs::PermissionsExt},
     sync::{
         OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -30,6 +32,18 @@ macro_rules! print {
 
 macro_rules! eprintln {
     ($($text:tt)+) => { $crate::out::tell(format_args!("{}\n", format_args!($($text)+))) };
+}
+
+/// If standard output is a regular file, closes it to other users. To be called before a secret is printed.
+pub fn make_private() -> io::Result<()> {
+    let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let found = file.metadata()?;
+    let mode = found.permissions().mode();
+    if found.is_file() && mode & 0o077 != 0 {
+        file.set_permissions(Permissions::from_mode(mode & !0o077))
+    } else {
+        Ok(())
+    }
 }
 
 /// Writes to standard output.
@@ -62,7 +76,7 @@ pub fn finish() -> Result<(), &'static io::Error> {
 }
 
 /// A message on one line, without characters that steer a terminal: it may hold an argument, a piece of a file or the
-/// answer of a server.
+/// reply of a server.
 pub fn one_line(text: &str) -> String {
     let mut out = String::new();
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {

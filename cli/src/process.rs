@@ -39,7 +39,7 @@ pub fn raise_descriptors() {
     }
 }
 
-/// Makes the memory of this process private: it may hold tokens, keys and other people's data. Other processes of its
+/// Makes the memory of this process private: it may hold tokens, keys and other users' data. Other processes of its
 /// user cannot read it any more, and it leaves no core dump. What it starts has to do the same.
 #[cfg(target_os = "linux")]
 pub fn keep_secrets() {

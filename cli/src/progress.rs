@@ -1,6 +1,8 @@
 //! How far a long piece of work is: on a terminal one line that changes, elsewhere a line from time to time.
 
-use fusefs_types::problems::lasting;
+use crate::out::plain;
+pub use fusefs_admin::progress::rate;
+use fusefs_admin::{Meter, Observer};
 use std::{io::IsTerminal, time::Duration};
 use tokio::time::Instant;
 
@@ -8,12 +10,8 @@ use tokio::time::Instant;
 const LINE_EVERY: Duration = Duration::from_secs(10);
 /// Between two changes of the line on a terminal.
 const CHANGE_EVERY: Duration = Duration::from_millis(200);
-/// A rate that was measured for less says nothing about the time left.
-const RATE_AFTER: Duration = Duration::from_secs(1);
-/// Columns of a terminal that does not tell them.
+/// Columns of a terminal that does not report them.
 const USUAL_COLUMNS: u16 = 80;
-/// Longest time left that is told.
-const LEFT_SECONDS_MAX: f64 = 30.0 * 24.0 * 3600.0;
 
 /// Counts, and says how far it is. The line on a terminal goes when it is dropped.
 pub struct Progress {
@@ -78,7 +76,34 @@ impl Drop for Progress {
     }
 }
 
-/// As much of a line as has room in one row of the terminal: the next line erases no more. 0 columns: it tells none.
+/// Shows on standard error what the engines report. Their texts may hold names that any user has chosen.
+pub struct Terminal;
+
+impl Observer for Terminal {
+    fn notice(&self, text: &str) {
+        eprintln!("{}", plain(text));
+    }
+
+    fn begin(&self, words: (&'static str, &'static str), before: u64) -> Box<dyn Meter> {
+        Box::new(Progress::begin(words, before))
+    }
+}
+
+impl Meter for Progress {
+    fn at(&mut self, done: u64, total: u64) {
+        Progress::at(self, done, total);
+    }
+
+    fn tell(&mut self, text: &dyn Fn(Duration) -> String) {
+        Progress::tell(self, |elapsed| plain(&text(elapsed)));
+    }
+
+    fn say(&self, text: &str) {
+        Progress::say(self, &plain(text));
+    }
+}
+
+/// As much of a line as has room in one row of the terminal: the next line erases no more. 0 columns: it reports none.
 fn in_one_row(line: &str, columns: u16) -> String {
     let columns = if columns == 0 { USUAL_COLUMNS } else { columns };
     line.chars().take(usize::from(columns) - 1).collect()
@@ -93,13 +118,6 @@ fn line((verb, noun): (&str, &str), counts: (u64, u64, u64), elapsed: Duration) 
         text += &format!(", {rate:.0}/s, {left} left");
     }
     text
-}
-
-/// How much is done in a second, and how long the rest takes. None = that cannot be said yet.
-pub fn rate(done: u64, rest: u64, elapsed: Duration) -> Option<(f64, String)> {
-    let rate = Some(done as f64 / elapsed.as_secs_f64()).filter(|_| done > 0 && elapsed >= RATE_AFTER)?;
-    let left = Duration::from_secs_f64((rest as f64 / rate).min(LEFT_SECONDS_MAX));
-    Some((rate, lasting(left.as_millis() as u64)))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::path::Path;
 pub fn settings<T: DeserializeOwned>(file: Option<&Path>, fields: &[&str], flags: toml::Table) -> Result<T> {
     let mut table = match file {
         Some(path) => {
-            let text = std::fs::read_to_string(path)
+            let text = fusefs_wire::read_config_text(path)
                 .with_context(|| format!("reading the settings file {}", path.display()))?;
             let refused = |e| Misuse::error(format!("the settings file {}, {}", path.display(), in_line(&text, &e)));
             text.parse::<toml::Table>().map_err(refused)?

@@ -15,6 +15,7 @@ use fusefs_types::{
 };
 use serde_json::{Value, json as j};
 
+pub use fusefs_admin::store_place as place;
 pub use fusefs_types::units::{about as bytes, capacity};
 
 /// Prints a value for scripts.
@@ -41,18 +42,6 @@ pub fn kind(k: StoreKind) -> &'static str {
     }
 }
 
-/// Where a store is.
-pub fn place(s: &StoreRecord) -> String {
-    match s.kind {
-        StoreKind::S3 => {
-            let endpoint = if s.endpoint.is_empty() { "s3:/" } else { &s.endpoint };
-            format!("{endpoint}/{}{}{}", s.bucket, if s.prefix.is_empty() { "" } else { "/" }, s.prefix)
-        }
-        StoreKind::Dir => s.endpoint.clone(),
-        StoreKind::Memory => "(memory)".into(),
-    }
-}
-
 /// Probe results, one line each.
 pub fn print_probe(checks: &[ProbeCheck]) {
     let mut table = Table::list();
@@ -66,11 +55,6 @@ pub fn print_probe(checks: &[ProbeCheck]) {
         table.row([&c.name, &format!("{verdict}{}{}", if c.detail.is_empty() { "" } else { ": " }, c.detail)]);
     }
     table.print();
-}
-
-/// The size of metadata. Servers of an earlier version report only that of the last checkpoint.
-pub fn present_size(state_bytes: u64, checkpoint_bytes: u64) -> u64 {
-    if state_bytes == 0 { checkpoint_bytes } else { state_bytes }
 }
 
 /// Context as JSON.
@@ -223,7 +207,7 @@ fn replica(r: &ReplicaStatus) -> Value {
 pub fn partition_status(p: &PartitionStatus) -> Value {
     let d = p.delegations;
     j!({
-        "delegations": {"living": d.living, "awaited": d.awaited, "call_backs": d.call_backs, "revoked": d.revoked},
+        "delegations": {"living": d.living, "awaited": d.awaited, "call_backs": d.recalls, "revoked": d.revoked},
         "id": p.id.0, "volume": p.volume, "members": p.members.iter().map(replica).collect::<Vec<_>>(),
         "moving": p.moving.as_ref().map(move_status), "executed": p.executed
     })
@@ -233,6 +217,7 @@ pub fn partition_status(p: &PartitionStatus) -> Value {
 pub fn condition(s: &SessionStatus) -> String {
     match (s.ending, s.leased) {
         (true, _) => "ending".into(),
+        _ if s.is_suspended() => "suspended".into(),
         (false, true) => "alive".into(),
         (false, false) => format!("unresponsive for {}", lasting(s.silent_ms)),
     }
@@ -275,7 +260,7 @@ pub fn info(i: &ClusterInfo) -> Value {
         "masters": i.masters.iter().map(|(a, l, r)| j!({"addr": a, "leader": l, "reachable": r})).collect::<Vec<_>>(),
         "metanodes": i.nodes.iter().map(node).collect::<Vec<_>>(),
         "volumes": i.volumes.iter().map(volume).collect::<Vec<_>>(),
-        "problems": i.problems,
+        "problems": i.problem_lines(),
         "faults": i.faults.iter().map(node_fault).collect::<Vec<_>>(),
         "removals": i.removals.iter().map(removal).collect::<Vec<_>>(),
         "moves": i.moves.iter().map(move_status).collect::<Vec<_>>(),

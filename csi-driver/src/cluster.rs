@@ -11,7 +11,7 @@ use fusefs_types::{
 };
 use std::sync::Arc;
 
-/// Answers calls to the masters: [`MasterClient`] does, and so do the doubles of tests.
+/// Serves calls to the masters: [`MasterClient`] does, and so do the doubles of tests.
 #[async_trait]
 pub trait Cluster: Send + Sync + 'static {
     /// Makes one call. The implementation repeats it as long as that makes sense.
@@ -29,12 +29,12 @@ impl Cluster for MasterClient {
 #[derive(Clone)]
 pub struct Masters(Arc<dyn Cluster>);
 
-/// Answer of a master.
+/// The reply of a master.
 type MasterResult<T> = Result<T, MasterRefusal>;
 
 fn unexpected<T>() -> MasterResult<T> {
     let message = "the master answered something else than was asked; are the versions compatible?".to_owned();
-    Err(MasterRefusal { error: FsError::Io, message, leader: None })
+    Err(MasterRefusal { error: FsError::Io, message, leader: None, cause: None })
 }
 
 fn part(subdir: Option<&Subdir>) -> String {
@@ -127,7 +127,7 @@ impl Masters {
         }
     }
 
-    /// Number of metanodes that the masters have heard of lately.
+    /// Number of metanodes that have reported to the masters lately.
     pub async fn metanodes(&self) -> MasterResult<u32> {
         match self.0.call(MasterCall::Info).await? {
             MasterReply::Info(info) => {

@@ -14,7 +14,7 @@ pub type CsiResult<T> = Result<T, Fault>;
 pub struct Fault {
     /// What the orchestrator branches on.
     pub code: Code,
-    /// What people read.
+    /// The text that users read.
     pub message: String,
 }
 
@@ -39,7 +39,7 @@ constructors! {
     out_of_range = OutOfRange;
     /// Another call works on the volume, or the orchestrator must repeat this one.
     aborted = Aborted;
-    /// The cluster or the mount does not answer now.
+    /// The cluster or the mount does not respond now.
     unavailable = Unavailable;
     /// A limit is reached.
     exhausted = ResourceExhausted;
@@ -91,12 +91,12 @@ mod tests {
     #[test]
     fn every_refusal_has_a_message_and_unknown_outcomes_are_not_final() {
         for &error in FsError::ALL {
-            let fault = Fault::from(MasterRefusal { error, message: String::new(), leader: None });
+            let fault = Fault::from(MasterRefusal { error, message: String::new(), leader: None, cause: None });
             assert!(!fault.message.is_empty(), "{error:?}");
             assert_ne!(fault.code, Code::Ok, "{error:?}");
         }
         for error in [FsError::Unavailable, FsError::Overloaded, FsError::NotLeader, FsError::Io, FsError::TimedOut] {
-            let fault = Fault::from(MasterRefusal { error, message: "x".into(), leader: None });
+            let fault = Fault::from(MasterRefusal { error, message: "x".into(), leader: None, cause: None });
             assert_eq!(fault.code, Code::Unavailable, "{error:?}");
         }
     }

@@ -1,6 +1,6 @@
-//! Who the plugin is. Probe answers for this process only: a restart heals no backend.
+//! Who the plugin is. Probe reports on this process only: a restart heals no backend.
 
-use crate::{DRIVER_NAME, answer::answer};
+use crate::{DRIVER_NAME, reply::reply};
 use fusefs_proto::csi::{
     self, GetPluginCapabilitiesRequest, GetPluginCapabilitiesResponse, GetPluginInfoRequest, GetPluginInfoResponse,
     PluginCapability, ProbeRequest, ProbeResponse,
@@ -43,7 +43,7 @@ impl csi::identity_server::Identity for PluginIdentity {
         &self,
         _: Request<GetPluginInfoRequest>,
     ) -> Result<Response<GetPluginInfoResponse>, Status> {
-        answer("GetPluginInfo", "", async {
+        reply("GetPluginInfo", "", async {
             Ok(GetPluginInfoResponse {
                 name: self.name.clone(),
                 vendor_version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -60,7 +60,7 @@ impl csi::identity_server::Identity for PluginIdentity {
         let service = Type::Service(Service { r#type: service::Type::ControllerService.into() });
         let online = Type::VolumeExpansion(VolumeExpansion { r#type: volume_expansion::Type::Online.into() });
         let capabilities = [service, online].map(|t| PluginCapability { r#type: Some(t) }).to_vec();
-        answer("GetPluginCapabilities", "", async { Ok(GetPluginCapabilitiesResponse { capabilities }) }).await
+        reply("GetPluginCapabilities", "", async { Ok(GetPluginCapabilitiesResponse { capabilities }) }).await
     }
 
     async fn probe(&self, _: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {

@@ -1,5 +1,5 @@
 //! What the driver counts, in the Prometheus text format: calls here, and what each [`Source`] adds. It has a port of
-//! its own and asks for no token. It tells names of volumes, and nothing of their contents.
+//! its own and asks for no token. It reveals names of volumes, and nothing of their contents.
 
 mod port;
 
@@ -11,7 +11,7 @@ use axum::{
     routing::get,
 };
 use fusefs_types::metrics::Metric;
-use fusefs_wire::Wires;
+use fusefs_wire::Networking;
 use parking_lot::Mutex;
 use port::MetricsPort;
 use std::{
@@ -99,7 +99,7 @@ pub trait Source: Send + Sync + 'static {
 #[derive(Clone, Debug, Default)]
 struct Calls {
     running: u64,
-    /// How often each code was the answer.
+    /// How often each code was returned.
     codes: BTreeMap<i32, u64>,
     buckets: [u64; BUCKETS.len()],
     sum: Duration,
@@ -147,7 +147,7 @@ impl Metrics {
     async fn observe(self: Arc<Metrics>, request: Request, next: Next) -> Response {
         let mut running = self.begin(request.uri().path());
         let response = next.run(request).await;
-        // Errors have their code in the header; an answer has it behind the body.
+        // Errors have their code in the header; a successful response has it behind the body.
         running.code = Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code());
         response
     }
@@ -184,15 +184,15 @@ impl Metrics {
         out
     }
 
-    /// Shows the text at `/metrics` of a port, until the future is dropped. `wires`: whether the port speaks TLS.
-    pub async fn serve(self: Arc<Metrics>, port: u16, wires: Wires) -> io::Result<()> {
+    /// Shows the text at `/metrics` of a port, until the future is dropped. `networking`: whether the port speaks TLS.
+    pub async fn serve(self: Arc<Metrics>, port: u16, networking: Networking) -> io::Result<()> {
         let both = TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).await;
         let listener = match both {
             Ok(listener) => listener,
             // A machine without IPv6.
             Err(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?,
         };
-        self.serve_on(MetricsPort::new(listener, wires)?).await
+        self.serve_on(MetricsPort::new(listener, networking)?).await
     }
 
     async fn serve_on(self: Arc<Metrics>, port: MetricsPort) -> io::Result<()> {
@@ -260,18 +260,18 @@ mod tests {
 
     #[tokio::test]
     async fn the_port_speaks_tls_where_the_cluster_does() {
-        for (wires, shown) in [(Wires::default(), true), (Wires::self_made(false).unwrap(), false)] {
+        for (networking, shown) in [(Networking::default(), true), (Networking::self_made(false).unwrap(), false)] {
             let metrics = Arc::new(Metrics::default());
             metrics.add(Arc::new(Fixed));
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let addr = listener.local_addr().unwrap();
-            let serving = tokio::spawn(metrics.serve_on(MetricsPort::new(listener, wires).unwrap()));
+            let serving = tokio::spawn(metrics.serve_on(MetricsPort::new(listener, networking).unwrap()));
             let mut caller = TcpStream::connect(addr).await.unwrap();
             caller.write_all(b"GET /metrics HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
-            let mut answer = String::new();
-            caller.read_to_string(&mut answer).await.unwrap();
-            assert_eq!(answer.contains("fusefs_fixed 1"), shown, "{answer}");
-            assert_eq!(answer.contains("this port speaks TLS"), !shown, "{answer}");
+            let mut reply = String::new();
+            caller.read_to_string(&mut reply).await.unwrap();
+            assert_eq!(reply.contains("fusefs_fixed 1"), shown, "{reply}");
+            assert_eq!(reply.contains("this port speaks TLS"), !shown, "{reply}");
             serving.abort();
         }
     }

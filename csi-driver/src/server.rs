@@ -176,9 +176,10 @@ impl Plugin {
             // A dropped sender ends the service, too.
             let _ = stopped.await;
         };
+        let routes = crate::panics::containing(self.routes);
         let routes = match self.metrics {
-            Some(metrics) => metrics.counting(self.routes),
-            None => self.routes,
+            Some(metrics) => metrics.counting(routes),
+            None => routes,
         };
         let server = tonic::transport::Server::builder()
             .max_concurrent_streams(STREAMS_MAX)

@@ -1,7 +1,8 @@
 //! Named steps of the calls, and the way for tests to die at each of them.
 //!
 //! With `FUSEFS_CSI_KILL_FILE=PATH` a process sends itself SIGKILL when it reaches the step that the file names. It
-//! removes the file first, so each arming is one death. Only builds with [`HOOKS`] have this.
+//! removes the file first, so each arming is one death. With `panic STEP` in the file it panics instead. Only builds
+//! with [`HOOKS`] have this.
 
 use fusefs_types::hooks::{HOOKS, variable};
 
@@ -61,6 +62,8 @@ fn die_if_asked(name: &str) {
     debug_assert!(STEPS.contains(&name), "{name} is not in the list");
     let Some(file) = variable("FUSEFS_CSI_KILL_FILE") else { return };
     let Ok(wanted) = std::fs::read_to_string(&file) else { return };
+    let panics = wanted.trim().strip_prefix("panic ") == Some(name) && std::fs::remove_file(&file).is_ok();
+    assert!(!panics, "injected by a test");
     if wanted.trim() == name && std::fs::remove_file(&file).is_ok() {
         // Nothing after this line runs: that is the point.
         let _ = nix::sys::signal::kill(nix::unistd::getpid(), nix::sys::signal::Signal::SIGKILL);

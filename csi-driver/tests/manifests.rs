@@ -191,19 +191,20 @@ fn only_the_mounting_containers_are_privileged() {
 }
 
 #[test]
-fn the_keeper_has_neither_token_nor_network() {
+fn the_keeper_has_no_token_and_can_reach_the_masters() {
     let keepers: Vec<Object> = objects().into_iter().filter(|o| o.name().ends_with("-keeper")).collect();
     assert!(!keepers.is_empty());
     for o in keepers {
         if o.kind() == "NetworkPolicy" {
             let spec = o.typed::<NetworkPolicy>().spec.expect("a spec");
-            assert_eq!(spec.policy_types, Some(vec!["Ingress".to_owned(), "Egress".to_owned()]));
+            assert_eq!(spec.policy_types, Some(vec!["Ingress".to_owned()]));
             assert!(spec.ingress.is_none() && spec.egress.is_none());
             continue;
         }
         let set: DaemonSet = o.typed();
         assert_eq!(set.spec.and_then(|s| s.update_strategy).and_then(|u| u.type_).as_deref(), Some("OnDelete"));
         let pod = o.pod().expect("pods");
+        assert_eq!(pod.dns_policy, None, "it must resolve the masters' names");
         let user = pod.security_context.expect("a security context");
         assert_eq!(user.run_as_non_root, Some(true));
         assert_ne!(user.run_as_user, Some(0));

@@ -41,7 +41,7 @@ use tonic::Code;
 #[test]
 #[ignore = "child: started by the other tests"]
 fn child_helper() {
-    helper::answer(&std::env::args().next_back().unwrap_or_default());
+    helper::reply(&std::env::args().next_back().unwrap_or_default());
 }
 
 macro_rules! namespaced {
@@ -192,8 +192,8 @@ fn capability(mode: AccessMode) -> Capability {
     Capability { mode, options: MountOptions::default(), group: None }
 }
 
-fn code(answer: CsiResult<()>) -> Code {
-    answer.unwrap_err().code
+fn code(reply: CsiResult<()>) -> Code {
+    reply.unwrap_err().code
 }
 
 /// A mount whose connection has no client; dead once the file is dropped.
@@ -204,7 +204,7 @@ fn unserved(point: &Path) -> File {
     device
 }
 
-/// A mount that answers each access with ESTALE until the unmount.
+/// A mount that returns ESTALE for each access until the unmount.
 fn poisoned(point: &Path) -> JoinHandle<()> {
     let device = OwnedFd::from(unserved(point));
     std::thread::spawn(move || {
@@ -576,7 +576,7 @@ async fn child_retired() {
     client.join().unwrap();
     fs::create_dir_all(&stage.staging).unwrap();
     let retired = || b.events.0.lock().contains(&Event::Retired(volume()));
-    // No master answers, and the API server has let go of the attachment.
+    // No master responds, and the API server has let go of the attachment.
     let masters = Arc::<Away>::default();
     let upkeep =
         b.node.clone().keep_reconciled(masters.clone(), Arc::new(Attached(vec![])), Duration::from_millis(100));
@@ -633,7 +633,7 @@ async fn child_serving() {
     b.assert_clean();
 }
 
-/// Masters that do not answer; tells when they are asked.
+/// Masters that do not respond, but signal when they are queried.
 #[derive(Default)]
 struct Away(tokio::sync::Notify);
 

@@ -42,7 +42,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 #[test]
 #[ignore = "child: started by the other tests"]
 fn child_helper() {
-    helper::answer(&std::env::args().next_back().unwrap_or_default());
+    helper::reply(&std::env::args().next_back().unwrap_or_default());
 }
 
 /// Checks: SEMANTICS driver-kills, token-scope.

@@ -28,14 +28,14 @@ use std::{
 use tokio::time::Instant;
 use tonic::{Code, Request};
 
-/// An answer takes at most so long on a busy machine. The plugin itself gives up after 0.9 s.
+/// A reply takes at most so long on a busy machine. The plugin itself gives up after 0.9 s.
 const AT_ONCE: Duration = Duration::from_secs(5);
 
 /// The disposable process of these tests is this executable.
 #[test]
 #[ignore = "child: started by the other tests"]
 fn child_helper() {
-    helper::answer(&std::env::args().next_back().unwrap_or_default());
+    helper::reply(&std::env::args().next_back().unwrap_or_default());
 }
 
 /// Checks: PROTOCOL 51; SEMANTICS csi.
@@ -62,7 +62,7 @@ impl Runtime for Tmpfs {
     }
 }
 
-/// A mount that nothing serves: each question waits until the file is closed.
+/// A mount that nothing serves: each request waits until the file is closed.
 fn hang(volume: &str, point: &Path) -> File {
     let device = OpenOptions::new().read(true).write(true).open("/dev/fuse").unwrap();
     let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());

@@ -81,7 +81,7 @@ mod linux {
         let dir = tempfile::tempdir().unwrap();
         let inside = runtime.enter();
         let hour = Duration::from_secs(3600);
-        let client = Cluster::new().client_with(|s| (s.attr_validity, s.entry_validity) = (hour, hour));
+        let client = Cluster::new().client_with(|s| s.attr_validity = hour);
         drop(inside);
         if which == 2 {
             let mut settings = MountSettings::new(dir.path(), "fusefs#bench");

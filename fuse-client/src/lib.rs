@@ -4,8 +4,8 @@
 //! `vfs` takes its own request type and talks to metadata through the trait [`Meta`] and file data through `DataPath`,
 //! so that tests, the simulation and other gateways drive it without a kernel. `fuse` only translates. `client` is the
 //! process `fusefs client` of a mount, whose other processes are in `fusefs_mount_host`; [`DirectClient`] is a mount
-//! that has no others. With [`delegations`] between `vfs` and the metadata client, a mount answers changes of names by
-//! itself.
+//! that has no others. With [`delegations`] between `vfs` and the metadata client, a mount acknowledges changes of
+//! names locally.
 
 /// Standard error may be a pipe that is closed by now, as after `fusefs mount ... 2>&1 | head`. The standard library's
 /// macro panics then, and the mount has to go on.
@@ -21,9 +21,9 @@ mod alone;
 pub mod client;
 pub mod delegations;
 mod direct;
+mod expiry;
 #[cfg(any(target_os = "linux", feature = "macfuse"))]
 pub mod fuse;
-mod lapse;
 pub mod meta;
 mod nfs;
 pub mod root;

@@ -21,7 +21,7 @@ async fn attributes(meta: &MetaClient) -> FsResult<Attr> {
 }
 
 /// One line that says that this user cannot write into the root of the volume, and which command changes that. None:
-/// the user can, or the cluster does not answer within [`LOOK`].
+/// the user can, or the cluster does not respond within [`LOOK`].
 pub async fn unwritable(meta: &MetaClient) -> Option<String> {
     let (uid, gid) = (geteuid().as_raw(), getegid().as_raw());
     if uid == 0 {

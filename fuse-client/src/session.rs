@@ -8,7 +8,7 @@ use crate::{
     vfs::{AtimePolicy, VfsParts, handle::OpenTable},
 };
 use fusefs_data_path::{
-    AnswerRecords, CacheOwner, Deadline, ObjectStore, Replay, StoreError,
+    CacheOwner, Deadline, ObjectStore, Replay, StoreError, WriteBehindRecords,
     journal::{JournalError, JournalSettings},
 };
 use fusefs_meta_client::{Components, MetaClient, MetaSettings};
@@ -39,7 +39,7 @@ pub struct ClientSettings {
     pub volume: String,
     /// Attach generation that an orchestrator gave this node; 0 = none.
     pub attach: u64,
-    /// Host and process, for people.
+    /// Host and process, for display to users.
     pub name: String,
     /// Where and how to mount.
     pub mount: MountSettings,
@@ -58,7 +58,7 @@ pub struct ClientSettings {
 /// Why a mount did not come to be.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The masters refused, or none answered.
+    /// The masters refused, or none responded.
     #[error("{}", .0.message)]
     Master(MasterRefusal),
     /// The volume's object store cannot be used by this build or machine.
@@ -71,8 +71,8 @@ pub enum ClientError {
     #[error(transparent)]
     Mount(#[from] MountError),
     /// What an earlier mount left could not all be written now; the rest is still in its journal. May be tried again.
-    #[error("{0} bytes of an earlier mount could not be written to the object store; they stay in its journal")]
-    Unwritten(u64),
+    #[error("{0} bytes of an earlier mount could not be written, and stay in its journal: {1}")]
+    Unwritten(u64, String),
     /// The journal cannot be read back.
     #[error(transparent)]
     Journal(#[from] JournalError),
@@ -152,11 +152,11 @@ pub(crate) fn session_request(settings: &ClientSettings, attach: Attach) -> (Met
     (meta_settings, request)
 }
 
-/// How long masters may take to answer a client that could take its session over without them.
+/// How long masters may take to reply to a client that could take its session over without them.
 #[cfg(target_os = "linux")]
-const MASTERS_ANSWER: Duration = Duration::from_secs(3);
+const MASTERS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Takes a session over. If no master answers soon, with what the previous client kept of it
+/// Takes a session over. If no master responds soon, it uses what the previous client kept of the session
 /// ([`MetaClient::keepsake`]).
 #[cfg(target_os = "linux")]
 pub(crate) async fn take_session_over(
@@ -166,7 +166,7 @@ pub(crate) async fn take_session_over(
     keepsake: &[u8],
 ) -> Result<Arc<MetaClient>, ClientError> {
     let (meta_settings, request) = session_request(settings, attach);
-    let quick = MetaSettings { master_timeout: MASTERS_ANSWER, ..meta_settings.clone() };
+    let quick = MetaSettings { master_timeout: MASTERS_TIMEOUT, ..meta_settings.clone() };
     match MetaClient::connect(quick, components.clone(), request.clone()).await {
         Err(refusal) if refusal.error.is_retryable() => {
             tracing::warn!("no master answers; this client takes the session over as its predecessor left it");
@@ -226,8 +226,7 @@ fn granted(
     }
     let store = open_store(meta, clock)?;
     let mut vfs_settings = VfsSettings::new(attach.mount, grant.root);
-    (vfs_settings.attr_validity, vfs_settings.entry_validity, vfs_settings.negative_validity) =
-        (settings.validity, settings.validity, settings.validity);
+    vfs_settings.attr_validity = settings.validity;
     (vfs_settings.inodes, vfs_settings.dentries) = (settings.cache_inodes, settings.cache_inodes);
     vfs_settings.read_only = settings.mount.read_only;
     vfs_settings.atime = match (settings.mount.flags.noatime, settings.mount.strictatime) {
@@ -259,7 +258,7 @@ fn may_be_delegate(mount: &MountSettings) -> bool {
     mount.delegations && !mount.read_only && !mount.flags.sync && !mount.fuser
 }
 
-/// Metadata of a mount: the client's own, unless this mount answers for partitions, or an earlier client process did.
+/// Metadata of a mount: the client's own, unless this mount uses write-behind, or an earlier client process did.
 fn metadata(
     settings: &ClientSettings,
     meta: &Arc<MetaClient>,
@@ -267,7 +266,7 @@ fn metadata(
     (journal, handles): (Option<&mut Replay>, &OpenTable),
 ) -> Arc<dyn Meta> {
     let asks = may_be_delegate(&settings.mount);
-    let records = journal.map(AnswerRecords::of).filter(|records| asks || records.left() > 0);
+    let records = journal.map(WriteBehindRecords::of).filter(|records| asks || records.left() > 0);
     let grant = meta.grant();
     // A restarted client whose journal has failed still has to return the directories of the client before it.
     let may_inherit = asks && grant.token.incarnation.0 > 1;
@@ -301,7 +300,7 @@ fn vfs_parts(
     vfs_settings.root = kept.root.unwrap_or(vfs_settings.root);
     let (session, incarnation) = (meta.grant().session, meta.grant().token.incarnation);
     let journal = kept.journal.map(|journal| Replay::read(journal, session)).transpose()?;
-    let (open, meta) = (kept.handles, meta.clone());
+    let (open, clock, meta) = (kept.handles, meta.clock().clone(), meta.clone());
     Ok(VfsParts { settings: vfs_settings, meta, store, data, clock, session, incarnation, open, journal })
 }
 
@@ -329,7 +328,7 @@ pub(crate) fn file_system(
 pub(crate) struct Unfit {
     /// Files with bytes that others have changed since.
     pub files: usize,
-    /// There are changes of names that the mount had answered by itself.
+    /// There are changes of names that the mount had acknowledged locally.
     pub names: bool,
 }
 
@@ -355,18 +354,23 @@ pub(crate) async fn after_reboot(
         }
     };
     let screened = Deadline::after(settings.flush_timeout).wait(Vfs::after_reboot(parts)).await;
-    let (data, changed) = screened.ok_or(ClientError::Unwritten(1))?;
+    let (data, changed) = screened.ok_or_else(no_reply)?;
     left.changed.retain(|ino| !changed.contains(ino));
     Ok((data, Unfit { files: changed.len() + left.changed.len(), names: left.has_names }, left.bytes))
 }
 
-/// Waits until the volume has the changes of names that an earlier mount has answered by itself. False: it does not
-/// take some of them any more.
+#[cfg(target_os = "linux")]
+fn no_reply() -> ClientError {
+    ClientError::Unwritten(1, "a metanode does not reply".into())
+}
+
+/// Waits until the volume has the changes of names that an earlier mount has acknowledged locally. Returns false if it
+/// does not take some of them any more.
 #[cfg(target_os = "linux")]
 pub(crate) async fn names_written(
     settings: &ClientSettings,
     settled: impl Future<Output = fusefs_types::FsResult<()>>,
 ) -> Result<bool, ClientError> {
     let settled = Deadline::after(settings.flush_timeout).wait(settled).await;
-    settled.map(|written| written.is_ok()).ok_or(ClientError::Unwritten(1))
+    settled.map(|written| written.is_ok()).ok_or_else(no_reply)
 }

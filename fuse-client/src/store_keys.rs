@@ -1,5 +1,5 @@
-//! The object store of a session. Its keys may be replaced, or expire, while the mount lives: then the masters have
-//! others.
+//! The object store of a session. Its keys and its address may change while the mount lives: then the masters have the
+//! new ones.
 
 use async_trait::async_trait;
 use fusefs_data_path::{
@@ -9,7 +9,7 @@ use fusefs_data_path::{
 use fusefs_meta_client::MetaClient;
 use fusefs_types::{
     Clock,
-    cluster::{MasterCall, StoreSse},
+    cluster::{MasterCall, StoreRecord},
 };
 use std::sync::{Arc, Weak};
 
@@ -22,14 +22,18 @@ struct SessionKeys {
 #[async_trait]
 impl KeySource for SessionKeys {
     async fn keys(&self) -> Result<StoreKeys, NoKeys> {
-        Ok(self.keys_and_sse().await?.0)
+        Ok(self.keys_and_record().await?.0)
     }
 
-    async fn keys_and_sse(&self) -> Result<(StoreKeys, Option<StoreSse>), NoKeys> {
+    async fn keys_and_record(&self) -> Result<(StoreKeys, Option<StoreRecord>), NoKeys> {
         let ended = || NoKeys { unknown: false, text: "the mount has ended".into() };
         let meta = self.meta.upgrade().ok_or_else(ended)?;
         let (store, keys) = meta.store_access().await?;
-        Ok((StoreKeys::new(keys, self.clock.wall_ns()), Some(store.sse())))
+        Ok((StoreKeys::new(keys, self.clock.wall_ns()), Some(store)))
+    }
+
+    fn is_outdated(&self, upload_tag: &str) -> bool {
+        self.meta.upgrade().is_some_and(|meta| !meta.has_upload_tag(upload_tag))
     }
 }
 

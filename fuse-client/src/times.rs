@@ -53,7 +53,7 @@ pub struct StoreTimes {
 }
 
 impl StoreTimes {
-    /// Counts a request that failed. That an object is missing, or is there already, is an answer.
+    /// Counts a request that failed. That an object is missing, or is there already, is a normal reply.
     fn judge<T>(&self, done: &Result<T, StoreError>) {
         if done.as_ref().is_err_and(|e| !matches!(e, StoreError::NotFound | StoreError::Exists)) {
             self.failures.fetch_add(1, Ordering::Relaxed);

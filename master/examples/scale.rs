@@ -15,7 +15,7 @@ use fusefs_cluster_state::{
 };
 use fusefs_master::{
     Core, MasterSettings, Outside, Unreachable,
-    log::{Log, Solo, view},
+    replication::log::{Log, Solo, view},
 };
 use fusefs_types::{
     Clock, ClusterId, FsError, Incarnation, MountId, NodeId, Rng, SessionId, Token, VolumeId,
@@ -67,7 +67,7 @@ impl Outside for Simulated {
         self.orders.fetch_add(1, Relaxed);
         Ok(match call {
             NodeCall::Digest(_) => Ok(NodeReply::Digest(100, 1)),
-            NodeCall::Command(..) | NodeCall::HandOver(..) => Ok(NodeReply::Ok),
+            NodeCall::Command(..) | NodeCall::TransferLeader(..) => Ok(NodeReply::Ok),
             _ => Err(FsError::Unavailable.into()),
         })
     }
@@ -160,6 +160,7 @@ fn heartbeats(s: &ClusterState, round: u64, addresses: u64) -> Vec<Heartbeat> {
             sessions,
             orders: 3,
             zone,
+            suspended: 0,
             replicas,
             faults,
         }

@@ -1,25 +1,29 @@
-//! The service's core: authenticates, finds the leader, answers within the caller's deadline. It takes and returns
-//! `types`; gRPC and HTTP are translations around it.
+//! The service's core: it authenticates, finds the leader, and replies within the caller's deadline. It takes and
+//! returns `types`; gRPC and HTTP are translations around it.
 
 mod callers;
+mod halt;
+pub(crate) mod key_survey;
+pub(crate) mod security;
+pub(crate) mod successors;
 
 pub(crate) use callers::{MasterCaller, permit};
+pub(crate) use halt::{Halt, HaltResult, halt, refuse};
 
 use crate::{
-    access::Access,
-    key_check,
-    log::{Leadership, Log, LogError, MastersGroup, view},
-    members::{Advance, MastersChange},
-    memory::Memory,
-    opening::ProposedSessions,
+    core::security::{access::Access, unauthenticated::RefusedMetanodes},
+    memory::{Memory, opening::ProposedSessions},
     outside::Outside,
+    replication::{
+        log::{Leadership, Log, MastersGroup, view},
+        members::{Advance, MastersChange},
+    },
     settings::MasterSettings,
-    stores::Stores,
-    strangers::Strangers,
+    stores::{Stores, keys},
 };
-use fusefs_cluster_state::{ClusterCommand, ClusterOutcome, ClusterState, LEVEL, Reject};
+use fusefs_cluster_state::{ClusterCommand, ClusterOutcome, ClusterState, LEVEL};
 use fusefs_jobs::JobBoard;
-use fusefs_listener::{admitted, may_log_refusal};
+use fusefs_listener::may_log_refusal;
 use fusefs_raft_host::{DiskRoom, TOKEN_FAULT};
 use fusefs_types::{
     Clock, FsError, NodeId, ReplicaId, Rng, VolumeId,
@@ -39,7 +43,7 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-/// What the client of a session hears that has ended.
+/// The message that a client receives when its session has ended.
 pub(crate) const ENDED: &str = "the session was ended by the cluster; mount again";
 /// Nanoseconds in a second.
 pub(crate) const NS_PER_S: u64 = 1_000_000_000;
@@ -49,64 +53,12 @@ const DEADLINE_DEFAULT: Duration = Duration::from_millis(fusefs_types::limits::C
 const DEADLINE_MAX: Duration = Duration::from_secs(120);
 /// How long a call waits for news (a leader, a heartbeat) before it looks again.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
-/// How long a metanode may take to answer an order, in ms: short enough to try another one within a caller's deadline.
+/// How long a metanode may take to reply to a command, in ms: short enough to try another within a caller's deadline.
 pub(crate) const NODE_CALL_MS: u32 = 4000;
 /// What is left of the caller's deadline when a forwarded call ends. A forwarded call gets at least this long.
 const FORWARD_MARGIN: Duration = Duration::from_millis(300);
 
-/// A refusal with its sentence.
-pub(crate) fn refuse(error: FsError, message: impl Into<String>) -> MasterRefusal {
-    MasterRefusal { error, message: message.into(), leader: None }
-}
-
-/// Why a step did not finish.
-pub(crate) enum Halt {
-    /// The caller gets this refusal.
-    Refused(MasterRefusal),
-    /// Leadership or quorum was lost midway: look for the leader again. Every call is idempotent.
-    Again,
-}
-
-/// Result of a step.
-pub(crate) type HaltResult<T> = Result<T, Halt>;
-
-impl From<MasterRefusal> for Halt {
-    fn from(r: MasterRefusal) -> Halt {
-        Halt::Refused(r)
-    }
-}
-
-impl From<Reject> for Halt {
-    fn from(r: Reject) -> Halt {
-        Halt::Refused(refuse(r.error, r.message))
-    }
-}
-
-impl From<LogError> for Halt {
-    fn from(e: LogError) -> Halt {
-        match e {
-            LogError::NotLeader | LogError::Unavailable => Halt::Again,
-            LogError::Refused(message) => Halt::Refused(refuse(FsError::Io, message)),
-        }
-    }
-}
-
-impl Halt {
-    /// What background work reports of it.
-    pub(crate) fn into_text(self) -> String {
-        match self {
-            Halt::Refused(refusal) => refusal.message,
-            Halt::Again => "no quorum of masters".into(),
-        }
-    }
-}
-
-/// A refusal as a step's result.
-pub(crate) fn halt<T>(error: FsError, message: impl Into<String>) -> HaltResult<T> {
-    Err(Halt::Refused(refuse(error, message)))
-}
-
-/// One call while it is answered.
+/// One call while it is being served.
 pub(crate) struct Ask {
     /// When the caller stops waiting.
     pub deadline: Instant,
@@ -117,7 +69,7 @@ pub(crate) struct Ask {
 /// Counters for `/metrics`.
 #[derive(Default)]
 pub(crate) struct MasterCounters {
-    /// Calls by name and error code (0 = answered).
+    /// Calls by name and error code (0 = success).
     pub calls: BTreeMap<(&'static str, u16), u64>,
     /// Moves of replicas that this master has finished.
     pub moved: u64,
@@ -149,7 +101,7 @@ pub struct Core {
     pub(crate) problems: Problems,
     pub(crate) jobs: JobBoard,
     /// Metanodes that come with another token.
-    pub(crate) strangers: Strangers,
+    pub(crate) unauthenticated: RefusedMetanodes,
     /// One store or volume at a time is being added, so that a retry meets the first try.
     pub(crate) adding: tokio::sync::Mutex<()>,
     /// One restore at a time.
@@ -188,7 +140,7 @@ impl Core {
             changed: watch::Sender::new(0),
             kick: Notify::new(),
             problems,
-            strangers: Strangers::default(),
+            unauthenticated: RefusedMetanodes::default(),
             adding: tokio::sync::Mutex::new(()),
             restoring: tokio::sync::Mutex::new(()),
             changing_masters: tokio::sync::Mutex::new(()),
@@ -197,7 +149,7 @@ impl Core {
         })
     }
 
-    /// Answers one call. `forwarded` = hops between masters so far. Ends by the envelope's deadline (15 s if it has
+    /// Serves one call. `forwarded` = hops between masters so far. Ends by the envelope's deadline (15 s if it has
     /// none), with a sentence that says what was missing.
     ///
     /// The future is boxed, or the compiler would prove all of its calls `Send` again for each layer of each HTTP
@@ -214,9 +166,9 @@ impl Core {
                 Ok(()) if call.is(CallKind::Local) => self.local(&envelope, &call).await,
                 Ok(()) => {
                     if let MasterCall::Heartbeat(beat) = &call {
-                        self.strangers.forget(beat.node);
+                        self.unauthenticated.forget(beat.node);
                     }
-                    self.answer(envelope, call, forwarded).await
+                    self.reply(envelope, call, forwarded).await
                 }
                 Err(refusal) => {
                     if refusal.error == FsError::Unauthenticated {
@@ -231,13 +183,19 @@ impl Core {
         })
     }
 
-    /// Answers a call that is [`CallKind::Local`].
+    /// Serves a call that is [`CallKind::Local`].
     pub(crate) async fn local(&self, envelope: &Envelope, call: &MasterCall) -> Result<MasterReply, MasterRefusal> {
         match call {
             MasterCall::OwnFaults => {
                 let (mut faults, key) = (self.own_faults(), NO_QUORUM.to_owned());
-                faults.extend(self.missing_quorum().map(|text| Fault { key, subject: String::new(), text, for_ms: 0 }));
-                faults.extend(crate::builds::report_to(envelope));
+                faults.extend(self.missing_quorum().map(|text| Fault {
+                    key,
+                    subject: String::new(),
+                    text,
+                    for_ms: 0,
+                    job: None,
+                }));
+                faults.extend(crate::memory::builds::report_to(envelope));
                 Ok(MasterReply::Faults(faults, LEVEL))
             }
             MasterCall::JoinMasters(members) => {
@@ -255,8 +213,8 @@ impl Core {
 
     pub(crate) async fn check_keys(&self, store: &StoreRecord, depth: CheckDepth) -> Vec<ProbeCheck> {
         let sts = self.view(|s| s.sts(store.id).cloned());
-        let mut checks = Box::pin(key_check::check(&self.stores, store, sts, depth, self.rng.next_u64())).await;
-        checks.extend(crate::master_keys::exposure(&self.settings, store));
+        let mut checks = Box::pin(keys::check::check(&self.stores, store, sts, depth, self.rng.next_u64())).await;
+        checks.extend(keys::master::exposure(&self.settings, store));
         checks
     }
 
@@ -265,7 +223,7 @@ impl Core {
         if matches!(call, MasterCall::ProveNode(_)) {
             return self.check_cluster(envelope); // the proof is in the call
         }
-        let who = self.authenticate(envelope)?;
+        let who = self.authenticate_for(envelope, call)?;
         self.check_cluster(envelope)?;
         if call.is(CallKind::Local) {
             self.check_known(&who)?;
@@ -274,7 +232,6 @@ impl Core {
     }
 
     pub(crate) fn authenticate(&self, envelope: &Envelope) -> Result<MasterCaller, MasterRefusal> {
-        admitted(&self.tokens, envelope);
         let refused = match self.tokens.authenticate(envelope) {
             Ok(principal) => return Ok(MasterCaller::Known(principal)),
             Err(e) => e,
@@ -312,7 +269,7 @@ impl Core {
         Ok(())
     }
 
-    async fn answer(&self, envelope: Envelope, call: MasterCall, hops: u32) -> Result<MasterReply, MasterRefusal> {
+    async fn reply(&self, envelope: Envelope, call: MasterCall, hops: u32) -> Result<MasterReply, MasterRefusal> {
         let asked = Duration::from_millis(u64::from(envelope.deadline_ms));
         let wait = if asked.is_zero() { DEADLINE_DEFAULT } else { asked.min(DEADLINE_MAX) };
         let deadline = Instant::now() + wait;
@@ -349,7 +306,7 @@ impl Core {
             _ => return,
         };
         if self.view(|s| s.node(node).is_some()) {
-            self.strangers.note(node, came_with, self.tokens.name(), self.clock.boot_ns());
+            self.unauthenticated.note(node, came_with, self.tokens.name(), self.clock.boot_ns());
         }
     }
 
@@ -358,7 +315,7 @@ impl Core {
         let (now, mut faults) = (self.clock.boot_ns(), self.problems.list());
         let own = self.tokens.name();
         let addr = |node| self.view(|s| s.node(node).map(|n| n.addr.clone())).unwrap_or_default();
-        faults.extend(self.strangers.faults(now, &own, addr));
+        faults.extend(self.unauthenticated.faults(now, &own, addr));
         faults
     }
 
@@ -425,7 +382,7 @@ impl Core {
         }
         if let Some(leading) = self.leading(&status) {
             if ask.repeated {
-                self.admit(envelope, call)?; // a master that followed may not have heard of a token's end yet
+                self.admit(envelope, call)?; // as a follower, it may not have learned of a token's end yet
             }
             // Boxed: the calls are so deep that callers could not be compiled around them.
             return Box::pin(leading.execute(envelope, call, ask)).await;
@@ -434,7 +391,7 @@ impl Core {
         let leader = status.leader.filter(|l| l != own);
         if hops > 0 {
             let message = "this master does not lead".to_owned();
-            return Err(MasterRefusal { error: FsError::NotLeader, message, leader }.into());
+            return Err(MasterRefusal { error: FsError::NotLeader, message, leader, cause: None }.into());
         }
         let Some(leader) = leader else { return Err(Halt::Again) };
         let left = ask.deadline.saturating_duration_since(Instant::now());
@@ -589,8 +546,8 @@ impl Leading<'_> {
         Ok(change.advance(self.log.as_ref()).await?)
     }
 
-    /// Reads after it see everything that any leader answered before the call. A refusal or a lease needs it, too: a
-    /// leader that was cut off does not know that it has been replaced.
+    /// Reads after this barrier see everything that any leader acknowledged before the call. A refusal or a lease needs
+    /// it, too: a partitioned leader does not know that it has been replaced.
     pub(crate) async fn barrier(&self) -> HaltResult<()> {
         Ok(self.log.barrier().await?)
     }

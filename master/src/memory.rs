@@ -3,13 +3,18 @@
 
 mod backup;
 mod blockers;
-mod deafness;
+pub(crate) mod builds;
+pub(crate) mod clients;
 mod growth;
+pub(crate) mod healing;
+pub(crate) mod history;
+pub(crate) mod opening;
+mod unreachable_time;
 
 pub(crate) use backup::{BackupJob, LostData};
-pub(crate) use deafness::Unheard;
+pub(crate) use unreachable_time::Unheard;
 
-use crate::{clients::Clients, healing::HealMemory, history::History};
+use crate::memory::{clients::Clients, healing::HealMemory, history::History};
 use fusefs_cluster_state::by_partition::ByPartition;
 use fusefs_types::{
     NodeId, PartitionId, ReplicaId, SessionId, VolumeId,
@@ -17,14 +22,12 @@ use fusefs_types::{
     cluster::{Heartbeat, ReplicaReport},
     ops::PartitionUsage,
 };
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
-/// Time after which every metanode that answers has sent a heartbeat with its new replicas.
+/// Time after which every responsive metanode has sent a heartbeat with its new replicas.
 pub const LISTED_WITHIN_NS: u64 = 5_000_000_000;
-/// Least pause between two hand-overs that spread leaders, and between two looks for one.
-const HAND_OVER_EVERY_NS: u64 = 1_000_000_000;
-/// Metanodes that know as many orders understand secrets with limits ([`Heartbeat::orders`]).
-const KNOWS_LIMITS: u32 = 2;
+/// Shortest pause between two leadership transfers that spread leaders, and between two searches for one.
+const TRANSFER_EVERY_NS: u64 = 1_000_000_000;
 
 /// For what is looked up once for each replica of the cluster. The seed is fixed, so that simulations replay.
 type Hashed<K, V> = HashMap<K, V, foldhash::fast::FixedState>;
@@ -127,24 +130,26 @@ pub struct Memory {
     pub introduced: Option<(ReplicaId, tokio::time::Instant)>,
     /// Stores for which the masters have different keys, in words.
     pub uneven_keys: BTreeMap<fusefs_types::StoreId, String>,
+    /// Volumes' markers that a probe has asked to write again.
+    pub markers_to_rewrite: std::collections::BTreeSet<fusefs_cluster_state::markers::MarkerPlace>,
+    /// Sessions that have not confirmed their store's new address.
+    pub at_old_address: std::collections::BTreeSet<SessionId>,
     /// Metanodes that have sent a heartbeat.
     pub nodes: Hashed<NodeId, Seen>,
     /// The cluster token that each of them came with last.
     pub shown: BTreeMap<NodeId, ClusterToken>,
-    /// Those that do not understand secrets with limits. Each renewal of a session asks for them.
-    pub without_limits: BTreeSet<NodeId>,
     /// Last renewal of sessions (boot ns).
     pub renewed: BTreeMap<SessionId, u64>,
-    /// The feature levels of their clients.
-    pub client_levels: BTreeMap<SessionId, u32>,
     /// The builds of metanodes and clients.
-    pub(crate) builds: crate::builds::Builds,
-    /// Time since then in which this master could not have heard of them.
-    deafness: deafness::Deafness,
+    pub(crate) builds: crate::memory::builds::Builds,
+    /// Time since then in which no report of these sessions could have reached this master.
+    unreachable_time: unreachable_time::UnreachableTimes,
     /// Who has waited or vouched for them since then.
     silences: BTreeMap<SessionId, blockers::Silence>,
     /// When a metanode last reported that others wait for a session, silent or not (boot ns).
     awaited: BTreeMap<SessionId, u64>,
+    /// Sessions that renew their lease, but do not reach a leader that recalls their directory.
+    unanswered: BTreeMap<SessionId, blockers::UnansweredRecall>,
     /// Faults that clients reported with that renewal.
     pub clients: Clients,
     /// Leaders of partitions.
@@ -154,7 +159,7 @@ pub struct Memory {
     behind: BTreeMap<(PartitionId, ReplicaId), ((u64, u64), u64)>,
     /// Volumes that became ready a moment ago (boot ns): not every metanode has listed its replicas since.
     ready: BTreeMap<VolumeId, u64>,
-    /// Since when a metanode does not answer while a volume is created (boot ns), and what is missing, in words.
+    /// Since when a metanode has not responded while a volume is created (boot ns), and what is missing, in words.
     pub creating: BTreeMap<VolumeId, (u64, String)>,
     /// What the deletion of a volume waits for, in words.
     pub deleting: BTreeMap<VolumeId, String>,
@@ -213,11 +218,6 @@ impl Memory {
         for r in &h.replicas {
             moved |= self.report(h.node, r, now);
             self.follow(r, now);
-        }
-        if h.orders < KNOWS_LIMITS {
-            self.without_limits.insert(h.node);
-        } else {
-            self.without_limits.remove(&h.node);
         }
         // A replica that is not reported as leader any more does not lead. If one on another metanode took over
         // already, that report stays.
@@ -335,11 +335,11 @@ impl Memory {
         self.behind.retain(|(partition, replica), _| known(*partition, *replica));
     }
 
-    /// Whether it is time to look for another leader that should hand over to spread leaders. First heartbeats have to
-    /// tell what came of the last one: otherwise too many would go.
-    pub fn may_hand_over(&mut self, now: u64) -> bool {
+    /// Whether it is time to look for another leadership transfer that spreads leaders. Heartbeats must first report
+    /// the outcome of the last one: otherwise too many leaders would move.
+    pub fn may_transfer(&mut self, now: u64) -> bool {
         let passed = |at: u64, ns: u64| now.saturating_sub(at) >= ns;
-        if self.heal.looked_at_leaders.is_some_and(|at| !passed(at, HAND_OVER_EVERY_NS)) {
+        if self.heal.looked_at_leaders.is_some_and(|at| !passed(at, TRANSFER_EVERY_NS)) {
             return false;
         }
         self.heal.looked_at_leaders = Some(now);

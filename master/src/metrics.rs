@@ -278,7 +278,7 @@ impl Core {
 }
 
 fn text(core: &Core) -> String {
-    fusefs_types::panics::if_planted("request-panics");
+    fusefs_types::panics::if_injected("request-panics");
     let mut out = String::new();
     write_table(&mut out, MASTER, &[(Vec::new(), figures(core))]);
     let (room, clock_offset_s) = {
@@ -294,7 +294,8 @@ fn text(core: &Core) -> String {
         let ages: Vec<_> = volumes.into_iter().filter_map(|(labels, v)| Some((labels, v.backup.age_ms?))).collect();
         write_table(&mut out, POINT_AGE, &ages);
     }
-    let tokens = core.view(|s| crate::expiring::alarming(s, &core.tokens, core.now_ns() / crate::core::NS_PER_S));
+    let tokens = core
+        .view(|s| crate::core::security::expiring::alarming(s, &core.tokens, core.now_ns() / crate::core::NS_PER_S));
     let tokens = (status.ready && tokens > 0).then_some((fusefs_types::problems::CREDENTIAL, tokens));
     let own: Vec<_> =
         core.problems.counts().into_iter().chain(tokens).map(|(key, n)| (vec![key.to_owned()], n)).collect();

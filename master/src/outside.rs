@@ -1,12 +1,14 @@
 //! Calls of a master to metanodes and to other masters. Production uses gRPC, tests and the simulation use memory.
 
+pub(crate) mod grpc;
+
 use async_trait::async_trait;
 use fusefs_types::{
     cluster::{MasterCall, MasterRefusal, MasterReply, NodeCall, NodeReply},
     ops::{Envelope, Refusal},
 };
 
-/// The call did not get through, or its answer was lost: the outcome is unknown. The text is for people.
+/// The call did not get through, or its reply was lost: the outcome is unknown. The text is for operators.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Unreachable(pub String);
@@ -14,7 +16,7 @@ pub struct Unreachable(pub String);
 /// Calls to the outside. Every call ends by itself within the envelope's deadline.
 #[async_trait]
 pub trait Outside: Send + Sync + 'static {
-    /// An order to the metanode at `addr`.
+    /// Sends a command to the metanode at `addr`.
     async fn node(
         &self,
         addr: &str,

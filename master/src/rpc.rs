@@ -39,16 +39,16 @@ impl MasterRpc {
             .max_encoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
     }
 
-    /// An answer with the addresses of the masters. Strangers get none, and a master that waits knows none.
-    fn named(&self, admitted: bool, answer: MasterResponse) -> MasterResponse {
+    /// Adds the masters' addresses to a reply. Unauthenticated clients get none, and a master that waits knows none.
+    fn named(&self, admitted: bool, reply: MasterResponse) -> MasterResponse {
         let status = self.0.leadership();
         if !admitted || status.waiting.is_some() || !(status.ready || status.leader.is_some()) {
-            return answer;
+            return reply;
         }
         // A single master may have no address for others: then each caller knows its own way.
         let dialled = |(addr, ..): (String, bool, bool)| Some(addr).filter(|addr| !is_any(addr));
         let masters: Vec<String> = self.0.masters().into_iter().filter_map(dialled).collect();
-        convert::naming(answer, &masters)
+        convert::naming(reply, &masters)
     }
 }
 
@@ -56,7 +56,7 @@ fn malformed(e: FsError) -> MasterRefusal {
     refuse(e, "the request is malformed or of a newer version")
 }
 
-/// An answer in one message. Lists that are longer go to callers that take them in parts ([`Master::call_long`]).
+/// A reply in one message. Lists that are longer go to callers that take them in parts ([`Master::call_long`]).
 fn in_one(response: MasterResponse) -> MasterResponse {
     if response.encoded_len() <= limits::GRPC_MESSAGE_BYTES_MAX {
         return response;
@@ -98,8 +98,6 @@ impl Master for MasterRpc {
         let core = self.0.clone();
         match convert::from_watch_request(request.into_inner()) {
             Ok((envelope, volume)) => {
-                // Here, as the task below does not know its connection, which would count as a stranger's.
-                fusefs_listener::admitted(&core.tokens, &envelope);
                 tokio::spawn(async move {
                     // An error means that the client has gone.
                     let _ = watch(&core, &envelope, volume, &tx).await;
@@ -147,7 +145,7 @@ fn current(core: &Core, envelope: &Envelope, volume: VolumeId) -> Result<VolumeM
     let status = core.leadership();
     if !status.ready {
         let message = "this master does not lead; watch at the leader".to_owned();
-        return Err(MasterRefusal { error: FsError::NotLeader, message, leader: status.leader });
+        return Err(MasterRefusal { error: FsError::NotLeader, message, leader: status.leader, cause: None });
     }
     core.check_lives(&who)?;
     core.map(volume).ok_or_else(|| refuse(FsError::NotFound, format!("no volume number {volume}")))
@@ -165,12 +163,12 @@ mod tests {
     fn a_list_that_is_too_long_for_one_message_is_refused_in_words() {
         let status =
             |id| PartitionStatus { id: PartitionId(id), volume: "v".repeat(400), ..PartitionStatus::default() };
-        let answer = |partitions| {
+        let reply = |partitions| {
             let all = MasterReply::Partitions((1..=partitions).map(status).collect());
             convert::from_response(in_one(convert::response(&Ok(all)))).unwrap()
         };
-        assert!(matches!(answer(10), Ok(MasterReply::Partitions(all)) if all.len() == 10));
-        let refusal = answer(25_000).unwrap_err();
+        assert!(matches!(reply(10), Ok(MasterReply::Partitions(all)) if all.len() == 10));
+        let refusal = reply(25_000).unwrap_err();
         assert!(
             refusal.error == FsError::TooBig && refusal.message.contains("too long for this version"),
             "{refusal:?}"

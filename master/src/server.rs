@@ -1,19 +1,24 @@
 //! A master as a process: token, data directory, one port, and an orderly end.
 
+mod removed;
+mod vitals;
+
 use crate::{
     Core, GrpcOutside, MasterSettings, SettingsError, http,
-    log::Log,
-    raft::{MASTERS, MasterIdentity, RaftLog, master_node},
+    replication::{
+        log::Log,
+        raft::{MASTERS, MasterIdentity, RaftLog, master_node},
+    },
     rpc::MasterRpc,
+    server::vitals::watch_vitals,
     settings::token_needed,
-    vitals::watch_vitals,
 };
-use fusefs_listener::{CallServices, Door, admit_peer, follow_token_file, watch_wires};
+use fusefs_listener::{Admission, CallServices, admit_peer, follow_token_file, watch_networking};
 use fusefs_raft_host::{
-    Disk, GrpcNet, GrpcServer, GrpcSettings, HostError, JoinOrder, PeerService, RealDisk, Superblock, Timers,
+    Disk, GrpcNet, GrpcServer, GrpcSettings, HostError, JoinMode, PeerService, RealDisk, Superblock, Timers,
 };
 use fusefs_types::{Clock, NodeId, Rng, auth::ClusterTokens};
-use fusefs_wire::Wires;
+use fusefs_wire::Networking;
 use futures::future::BoxFuture;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
@@ -37,6 +42,9 @@ pub enum StartError {
     /// Contradictory settings or an unusable token file.
     #[error(transparent)]
     Settings(#[from] SettingsError),
+    /// The files for TLS, or their absence.
+    #[error(transparent)]
+    Networking(#[from] fusefs_wire::NetworkingError),
     /// The port.
     #[error("cannot bind {0}: {1}; choose another --listen address or stop what uses it")]
     Bind(String, std::io::Error),
@@ -56,7 +64,7 @@ pub struct Server {
     settings: MasterSettings,
     listener: TcpListener,
     tokens: ClusterTokens,
-    wires: Wires,
+    networking: Networking,
     log: Arc<RaftLog>,
     core: Arc<Core>,
 }
@@ -83,13 +91,14 @@ impl Server {
             if tokens.is_empty() && !bound.ip().is_loopback() {
                 return Err(token_needed(&bound.to_string()).into());
             }
-            let wires = Wires::of_server(bound, settings.cluster_token_file.as_deref(), settings.insecure);
-            let wires = wires.map_err(SettingsError::Invalid)?;
+            let networking = Networking::of_server(bound, settings.cluster_token_file.as_deref(), settings.insecure);
+            let networking = networking?;
             if settings.advertise.is_empty() && settings.listen.ends_with(":0") {
                 settings.advertise = bound.to_string();
             }
             let dir = settings.data_dir.clone();
             let host = |e| StartError::Host(dir.clone(), e);
+            fusefs_listener::make_private(&dir, &["raft"]).map_err(|e| host(HostError::Io(e)))?;
             let disk = RealDisk::open(dir.join("raft")).map_err(|e| host(HostError::Io(e)))?;
             let own = identify(&settings, &*disk, &*components.rng)?;
             let peers = if settings.peers.is_empty() { vec![own.addr.clone()] } else { settings.peers.clone() };
@@ -98,7 +107,7 @@ impl Server {
                 node: own.node,
                 address: own.addr.clone(),
                 tokens: tokens.clone(),
-                wires: wires.clone(),
+                networking: networking.clone(),
             });
             let raft = fusefs_raft_host::HostComponents {
                 disk,
@@ -112,11 +121,11 @@ impl Server {
                 settings.clone(),
                 tokens.clone(),
                 log.clone(),
-                Arc::new(GrpcOutside::over(wires.clone())),
+                Arc::new(GrpcOutside::over(networking.clone())),
                 components.clock,
                 components.rng,
             );
-            Ok(Server { settings, listener, tokens, wires, log, core })
+            Ok(Server { settings, listener, tokens, networking, log, core })
         })
     }
 
@@ -153,11 +162,11 @@ impl Server {
         let addr = self.settings.address().to_owned();
         let token = self.tokens.name();
         tracing::info!(%addr, masters = self.log.masters().len(), token, "master serves");
-        let incoming = fusefs_listener::connections(&self.listener, self.wires.clone());
+        let incoming = fusefs_listener::connections(&self.listener, self.networking.clone());
         let incoming = incoming.map_err(|e| StartError::Serve(e.to_string()))?;
         drop(self.listener);
         let (stop, mut stopped) = watch::channel(false);
-        let serving = Door::new(self.tokens.clone()).serve(incoming, router.into(), services, async move {
+        let serving = Admission::new(self.tokens.clone()).serve(incoming, router.into(), services, async move {
             let _ = stopped.wait_for(|s| *s).await;
         });
         if let Err(error) = self.core.keep_audit() {
@@ -167,7 +176,7 @@ impl Server {
         let background = tokio::spawn(self.core.clone().reconcile());
         let (mut following, problems) = (JoinSet::new(), self.core.problems().clone());
         following.spawn(watch_vitals(self.core.clone(), self.log.host().clone()));
-        following.spawn(watch_wires(self.wires, problems.clone()));
+        following.spawn(watch_networking(self.networking, problems.clone()));
         if let Some(file) = self.settings.cluster_token_file.clone() {
             following.spawn(follow_token_file(file, self.tokens, problems));
         }
@@ -198,7 +207,7 @@ fn identify(settings: &MasterSettings, disk: &dyn Disk, rng: &dyn Rng) -> Result
     let known = Superblock::read(disk).ok().flatten();
     let node = match known {
         Some(found) => found.node,
-        None if settings.orders().ask() == JoinOrder::Join => NodeId(rng.next_u128()),
+        None if settings.orders().ask() == JoinMode::Join => NodeId(rng.next_u128()),
         None => master_node(settings.masters()?.1),
     };
     Ok(MasterIdentity { node, addr: settings.dialled()?.to_owned() })

@@ -1,6 +1,6 @@
 //! Settings of one master. The CLI resolves defaults < file < environment < flags into this struct.
 
-use fusefs_raft_host::JoinOrder;
+use fusefs_raft_host::JoinMode;
 use fusefs_types::{
     auth::{ClusterTokens, read_tokens},
     limits,
@@ -27,7 +27,7 @@ pub enum Join {
 
 /// The order for an empty data directory, given at the start or by a file.
 #[derive(Clone, Debug)]
-pub struct Orders {
+pub struct JoinFlags {
     join: Join,
     dir: PathBuf,
 }
@@ -36,18 +36,18 @@ const REJOIN: &str = "rejoin";
 const BOOTSTRAP: &str = "bootstrap";
 const JOIN: &str = "join";
 
-impl Orders {
+impl JoinFlags {
     /// The order as it is now.
-    pub fn ask(&self) -> JoinOrder {
+    pub fn ask(&self) -> JoinMode {
         let file = |name| self.dir.join(name).exists();
         match self.join {
-            Join::Rejoin => JoinOrder::Rejoin,
-            Join::Bootstrap => JoinOrder::Blank,
-            Join::Member => JoinOrder::Join,
-            Join::No if file(JOIN) => JoinOrder::Join,
-            Join::No if file(REJOIN) => JoinOrder::Rejoin,
-            Join::No if file(BOOTSTRAP) => JoinOrder::Blank,
-            Join::No => JoinOrder::None,
+            Join::Rejoin => JoinMode::Rejoin,
+            Join::Bootstrap => JoinMode::Blank,
+            Join::Member => JoinMode::Join,
+            Join::No if file(JOIN) => JoinMode::Join,
+            Join::No if file(REJOIN) => JoinMode::Rejoin,
+            Join::No if file(BOOTSTRAP) => JoinMode::Blank,
+            Join::No => JoinMode::None,
         }
     }
 
@@ -84,7 +84,7 @@ pub struct MasterSettings {
     /// Allow plain text, even with certificates. Off loopback, a server without certificates needs this to start.
     #[serde(default)]
     pub insecure: bool,
-    /// Object stores may have http:// addresses off loopback. Otherwise `fusefs status` names them as a problem.
+    /// Object stores may have http:// addresses off loopback. Otherwise new ones are refused, and others reported.
     #[serde(default)]
     pub insecure_stores: bool,
     /// Directory with the keys of object stores: `NAME.toml` with access_key and secret_key, or a Secret of Kubernetes
@@ -263,8 +263,8 @@ impl MasterSettings {
     }
 
     /// The order for an empty data directory.
-    pub fn orders(&self) -> Orders {
-        Orders { join: self.join, dir: self.data_dir.clone() }
+    pub fn orders(&self) -> JoinFlags {
+        JoinFlags { join: self.join, dir: self.data_dir.clone() }
     }
 
     /// The address that others dial.
@@ -274,7 +274,7 @@ impl MasterSettings {
 
     /// The same, if others can dial it: with a wrong address they would call themselves instead of this master.
     pub fn dialled(&self) -> Result<&str, SettingsError> {
-        let (own, joins) = (self.address(), self.orders().ask() == JoinOrder::Join);
+        let (own, joins) = (self.address(), self.orders().ask() == JoinMode::Join);
         let far = !self.peers.is_empty() && !self.peers.iter().any(|addr| loopback(addr));
         let wrong = (far && loopback(own)) || (is_any(own) && (joins || !self.peers.is_empty()));
         if wrong && self.peers.iter().all(|addr| addr != own) {
@@ -313,7 +313,7 @@ impl MasterSettings {
         let Some(file) = &self.cluster_token_file else {
             return if loopback(&self.listen) { Ok(ClusterTokens::default()) } else { Err(token_needed(&self.listen)) };
         };
-        let bytes = std::fs::read(file).map_err(|e| SettingsError::Token(file.clone(), e))?;
+        let bytes = fusefs_wire::read_config(file).map_err(|e| SettingsError::Token(file.clone(), e))?;
         read_tokens(&bytes).map(ClusterTokens::from).map_err(|_| {
             SettingsError::Invalid(format!(
                 "the cluster token in {} must be 16 to 1024 printable characters without spaces",
@@ -367,11 +367,11 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("fusefs-master-orders-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
         let orders = MasterSettings::new(&dir).orders();
-        assert_eq!(orders.ask(), JoinOrder::None);
+        assert_eq!(orders.ask(), JoinMode::None);
         std::fs::write(dir.join(JOIN), "").unwrap();
-        assert_eq!(orders.ask(), JoinOrder::Join);
+        assert_eq!(orders.ask(), JoinMode::Join);
         orders.carried_out();
-        assert_eq!(orders.ask(), JoinOrder::None, "the next empty disk needs an order of its own");
+        assert_eq!(orders.ask(), JoinMode::None, "the next empty disk needs an order of its own");
         std::fs::remove_dir_all(dir).unwrap();
     }
 

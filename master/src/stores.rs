@@ -1,18 +1,25 @@
 //! Object stores: secrets by name, probes, markers. A secret is read when it is needed, and never logged or replicated
 //! (PROTOCOL 50). Only those that expire are kept, for a while ([`RoleKeys`]).
 
-use crate::{
-    marker, master_keys::MasterKeys, probes::SharedProbes, role::RoleKeys, store_uses::StoreUses,
-    volume_keys::VolumeKeys,
+pub(crate) mod keys;
+pub(crate) mod marker;
+pub(crate) mod owner_note;
+pub(crate) mod probes;
+pub(crate) mod uses;
+
+use crate::stores::{
+    keys::{master::MasterKeys, role::RoleKeys, volume::VolumeKeys},
+    probes::SharedProbes,
+    uses::StoreUses,
 };
 use async_trait::async_trait;
 use fusefs_data_path::{
-    ObjectStore,
+    ObjectStore, StoreError,
     coding::data_key,
-    object::{self, KeySource, NoKeys, StoreKeys, WRONG_REGION, probe},
+    object::{self, KeySource, NoKeys, StoreKeys, probe},
 };
 use fusefs_types::{
-    Clock, ClusterId, FsError, StoreId,
+    Cause, Clock, ClusterId, FsError, StoreFault, StoreId,
     cluster::{
         CodingKey, MasterRefusal, ProbeCheck, SourceRecord, StoreCoding, StoreCredentials, StoreKind, StoreRecord,
         StoreSts, VOLUME_KEYS_CHECK,
@@ -94,7 +101,7 @@ fn mistake_in(text: &str) -> String {
 
 /// Checked here, because a bad certificate would end all processes that use the store. Each mount gets them.
 fn authorities(credential: &str, file: &Path) -> Result<String, MasterRefusal> {
-    let text = std::fs::read(file).map_err(|e| e.to_string());
+    let text = fusefs_wire::read_config(file).map_err(|e| e.to_string());
     let text = text.map(|pem| String::from_utf8_lossy(&fusefs_wire::tidy_pem(&pem)).into_owned());
     let checked = text.and_then(|text| fusefs_wire::check_authorities(text.as_bytes()).map(|()| text));
     checked.map_err(|e| refuse(format!("credential {credential}: {} has no usable certificates: {e}", file.display())))
@@ -103,12 +110,20 @@ fn authorities(credential: &str, file: &Path) -> Result<String, MasterRefusal> {
 /// Each store had keys when it was added. Those that are missing now will be there again: the provider of a role is
 /// away, or an operator replaces a file. So clients wait, and applications get no error.
 fn refuse(message: String) -> MasterRefusal {
-    MasterRefusal { error: FsError::Unavailable, message, leader: None }
+    MasterRefusal { error: FsError::Unavailable, message, leader: None, cause: None }
 }
 
 /// The check of a store whose STS gives no keys.
 fn no_volume_keys(detail: String) -> ProbeCheck {
-    ProbeCheck { name: VOLUME_KEYS_CHECK.into(), ok: false, required: true, detail }
+    ProbeCheck { name: VOLUME_KEYS_CHECK.into(), ok: false, required: true, detail, fault: None }
+}
+
+/// The result of [`object::check_part_keys`] as a check of a probe.
+pub(crate) fn sts_check(tried: Result<String, StoreError>) -> ProbeCheck {
+    match tried {
+        Ok(detail) => ProbeCheck { ok: true, ..no_volume_keys(detail) },
+        Err(error) => no_volume_keys(error.to_string()),
+    }
 }
 
 impl Stores {
@@ -133,7 +148,7 @@ impl Stores {
         self.role.ending().into_iter().chain(self.volume_keys.ending()).min()
     }
 
-    /// Repeats questions to the standard chain that were in vain, until the returned future is dropped.
+    /// Repeats failed requests to the standard chain, until the returned future is dropped.
     pub(crate) async fn follow_role(&self) {
         loop {
             sleep_until(Instant::now() + ROLE_LOOK).await;
@@ -156,7 +171,8 @@ impl Stores {
         if store.kind != StoreKind::S3 {
             return Ok(StoreCredentials::default());
         }
-        let mut keys = self.s3_keys(store).await?;
+        let cause = Some(Cause::Store(store.id, StoreFault::NoKeys));
+        let mut keys = self.s3_keys(store).await.map_err(|refusal| MasterRefusal { cause, ..refusal })?;
         if keys.authorities.is_empty() && !store.endpoint.starts_with("http://") {
             keys.authorities.clone_from(&CA_BUNDLE);
         }
@@ -214,10 +230,7 @@ impl Stores {
                 "credential {name} is asked for, but this master was started without --credentials-dir"
             )));
         };
-        let one = |file: &str| {
-            std::fs::read_to_string(dir.join(name).join(file))
-                .map(|s| s.trim_start_matches('\u{feff}').trim().to_owned())
-        };
+        let one = |file: &str| fusefs_wire::read_config_text(dir.join(name).join(file)).map(|s| s.trim().to_owned());
         if dir.join(name).is_dir() {
             let (access, secret) = (one("access_key"), one("secret_key"));
             let (Ok(access_key), Ok(secret_key)) = (access, secret) else {
@@ -239,7 +252,7 @@ impl Stores {
             });
         }
         let file = dir.join(format!("{name}.toml"));
-        let text = std::fs::read_to_string(&file)
+        let text = fusefs_wire::read_config_text(&file)
             .map_err(|e| refuse(format!("credential {name}: cannot read {}: {e}", file.display())))?;
         let s: Secret = toml::from_str(&text)
             .map_err(|_| refuse(format!("credential {name}: {} {}", file.display(), mistake_in(&text))))?;
@@ -295,42 +308,46 @@ impl Stores {
 
     /// The region of a store that refuses the one in its record.
     pub(crate) async fn other_region(&self, store: &StoreRecord) -> Option<String> {
-        let is_refused = store.probe.iter().any(|check| !check.ok && check.detail.starts_with(WRONG_REGION));
+        let is_refused = store.probe.iter().any(|check| check.fault == Some(StoreFault::WrongRegion));
         if is_refused { probe::other_region(store, &self.credentials(store).await.ok()?).await } else { None }
     }
 
     /// Whether an STS gives keys for single volumes of a store.
     pub(crate) async fn check_sts(&self, store: &StoreRecord, sts: &StoreSts, nonce: u64) -> ProbeCheck {
         match self.credentials(store).await {
-            Ok(own) => object::check_part_keys(store, &own, sts, nonce).await,
+            Ok(own) => sts_check(object::check_part_keys(store, &own, sts, nonce).await),
             Err(r) => no_volume_keys(r.message),
         }
     }
 
     async fn probe_now(&self, store: &StoreRecord, cluster: ClusterId, nonce: u64) -> Vec<ProbeCheck> {
-        let failed = |name: &str, detail: String| ProbeCheck { name: name.into(), ok: false, required: true, detail };
+        let failed = crate::stores::probes::failed;
         let credentials = match self.bucket_credentials(store).await {
             Ok(c) => c,
-            Err(r) => return vec![failed("credentials", r.message)],
+            Err(r) => return vec![failed("credentials", r.into())],
         };
         let mut checks = probe::probe_record(store, &credentials, nonce).await;
         // A store that was accepted without a listing goes on serving volumes.
         let is_new = !store.is_probed();
         checks.iter_mut().filter(|check| check.name == "list").for_each(|check| check.required = is_new);
         if is_new && probe::verdict(&checks).is_ok() {
-            checks.extend(Box::pin(self.plan_coding(store)).await.err().map(|why| failed("coding", why)));
+            checks.extend(Box::pin(self.plan_coding(store)).await.err().map(|why| failed("coding", why.into())));
         }
         if probe::verdict(&checks).is_ok() {
             let claimed = match probe::open_prefix(store, &credentials) {
-                Ok(s) if is_new => probe::claim_marker(s.as_ref(), cluster).await,
-                Ok(s) => marker::confirm(s.as_ref(), &store.name, cluster).await,
-                Err(e) => Err(e),
+                Ok(s) if is_new => probe::claim_marker(s.as_ref(), cluster).await.map_err(|e| e.of(store.id)),
+                Ok(s) => marker::confirm(s.as_ref(), store, cluster).await,
+                Err(e) => Err(e.of(store.id)),
             };
             checks.push(match claimed {
-                Ok(()) => {
-                    ProbeCheck { name: "marker".into(), ok: true, required: true, detail: format!("ours: {cluster}") }
-                }
-                Err(e) => failed("marker", e.to_string()),
+                Ok(()) => ProbeCheck {
+                    name: "marker".into(),
+                    ok: true,
+                    required: true,
+                    detail: format!("ours: {cluster}"),
+                    fault: None,
+                },
+                Err(e) => failed("marker", e),
             });
         }
         checks
@@ -383,6 +400,7 @@ pub fn unusable(store: &StoreRecord, checks: &[ProbeCheck]) -> Option<MasterRefu
         error: FsError::Invalid,
         message: format!("store {} ({place}) cannot be used: {reasons}", store.name),
         leader: None,
+        cause: None,
     })
 }
 

@@ -52,7 +52,7 @@ impl Identity {
     /// Locks the directory and reads or makes its superblock.
     pub fn open(dir: &Path, rng: &dyn Rng) -> Result<Identity, IdentityError> {
         let io = |e| IdentityError::Io(dir.into(), e);
-        std::fs::create_dir_all(dir).map_err(io)?;
+        fusefs_listener::make_private(dir, &["raft", "blobs", "maps"]).map_err(io)?;
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(dir.join("lock")).map_err(io)?;
         match lock.try_lock() {
             Ok(()) => {}

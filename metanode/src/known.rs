@@ -34,7 +34,7 @@ pub(crate) async fn remember(dir: std::path::PathBuf, transport: Arc<dyn Transpo
             let done = tokio::task::spawn_blocking(move || identity::replace(&dir, FILE, text.as_bytes())).await;
             match done {
                 Ok(Ok(())) => written = masters,
-                // A full or sick disk is reported elsewhere, and the next round tries again.
+                // A full or degraded disk is reported elsewhere, and the next round tries again.
                 failed => tracing::debug!(?failed, "the masters' addresses are not written down"),
             }
         }

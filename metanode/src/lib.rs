@@ -1,7 +1,7 @@
 //! Metanode: hosts the raft groups of partitions and serves them.
 //!
 //! [`Metanode`] is the core: it takes and returns `fusefs-types`, so that the simulation drives it. [`Server`] puts it
-//! behind one port. `serve` answers clients, masters and other metanodes; `work` goes on without being asked. Both are
+//! behind one port. `serve` replies to clients, masters and other metanodes; `work` runs in the background. Both are
 //! built on `node`, which finds the replica that owns a key. `replica` is what a partition keeps here; `outside` calls
 //! other servers.
 
@@ -31,6 +31,6 @@ pub use image::{LoadedPoint, read_image};
 pub use node::{Metanode, MetanodeComponents, NodeIdentity};
 pub use replica::machine::PartitionMachine;
 pub use serve::metrics::metric_list;
-pub use serve::stream::{EventAnswers, EventStream};
+pub use serve::stream::{EventReplies, EventStream};
 pub use server::{Server, ServerComponents};
-pub use settings::{MetanodeSettings, Planted, StartError};
+pub use settings::{Injected, MetanodeSettings, StartError};

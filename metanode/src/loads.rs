@@ -3,10 +3,10 @@
 
 use fusefs_types::{
     FsError, SessionId, Source,
-    answered::{AnsweredBatch, AnsweredBody},
     cluster::SessionLoad,
     limits::SESSION_LOADS_MAX,
     ops::{Piece, Refusal, Write},
+    write_behind::{WriteBehindBatch, WriteBehindBody},
 };
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, time::Duration};
@@ -27,8 +27,8 @@ struct Halves {
 }
 
 impl SessionLoads {
-    /// A request of a session was answered. `written`: the file data in a change; None = it was a question. What has no
-    /// session, or a wrong credential, does not count.
+    /// Counts a session's request that was served. `written`: the file data in a change; None = it was a query. A
+    /// request with no session, or a wrong credential, does not count.
     pub(crate) fn add<T>(&self, session: SessionId, written: Option<u64>, done: (&Result<T, Refusal>, Duration)) {
         self.change(session, done, |load| match written {
             Some(bytes) => (load.writes, load.bytes) = (load.writes + 1, load.bytes.saturating_add(bytes)),
@@ -36,7 +36,7 @@ impl SessionLoads {
         });
     }
 
-    /// The same for a batch of changes that the session's client has answered by itself ([`work_in`]).
+    /// Counts a batch of the session's write-behind operations ([`work_in`]).
     pub(crate) fn add_batch<T>(
         &self,
         session: SessionId,
@@ -95,10 +95,10 @@ pub(crate) fn data_in(write: &Write) -> u64 {
 }
 
 /// Changes in a batch, and the file data in them.
-pub(crate) fn work_in(batch: &AnsweredBatch) -> (u64, u64) {
+pub(crate) fn work_in(batch: &WriteBehindBatch) -> (u64, u64) {
     let data = batch.ops.iter().filter_map(|op| match &op.body {
-        AnsweredBody::Write(write) => Some(data_in(write)),
-        AnsweredBody::Return(_) => None,
+        WriteBehindBody::Write(write) => Some(data_in(write)),
+        WriteBehindBody::Return(_) => None,
     });
     data.fold((0, 0), |(changes, bytes), data| (changes + 1, data.saturating_add(bytes)))
 }
@@ -122,8 +122,8 @@ mod tests {
     use super::*;
     use fusefs_types::{
         Extent, Hlc, Ino, Token,
-        answered::AnsweredOp,
         ops::{Append, Commit, CommitFile},
+        write_behind::WriteBehindOp,
     };
 
     const MS: Duration = Duration::from_millis(1);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_are_not_counted() {
+    fn unauthenticated_callers_are_not_counted() {
         let loads = SessionLoads::default();
         loads.add(SessionId(1), None, (&Err::<(), _>(FsError::Unauthenticated.into()), MS));
         loads.add(SessionId(0), None, (&Ok(()), MS));
@@ -171,11 +171,11 @@ mod tests {
 
     #[test]
     fn each_change_of_a_batch_counts() {
-        let op = |body| AnsweredOp { told: Hlc(1), makes: Ino(0), print: 0, found: Vec::new(), body };
-        let append = |len| op(AnsweredBody::Write(Write::Append(Append::new(Ino(2), Vec::new(), len))));
-        let ops = vec![append(100), op(AnsweredBody::Return(Ino(1))), append(20)];
+        let op = |body| WriteBehindOp { told: Hlc(1), makes: Ino(0), print: 0, found: Vec::new(), body };
+        let append = |len| op(WriteBehindBody::Write(Write::Append(Append::new(Ino(2), Vec::new(), len))));
+        let ops = vec![append(100), op(WriteBehindBody::Return(Ino(1))), append(20)];
         let (session, token) = (SessionId(1), Token::default());
-        let work = work_in(&AnsweredBatch { session, token, delegation: 1, first: 1, ops, ends: false });
+        let work = work_in(&WriteBehindBatch { session, token, delegation: 1, first: 1, ops, ends: false });
         let loads = SessionLoads::default();
         loads.add_batch(session, work, (&Ok::<(), Refusal>(()), MS));
         let load = loads.list()[0];

@@ -7,6 +7,7 @@
 //! instead of failing.
 
 use crate::{heap::Heap, problems::Problems};
+use fusefs_raft_host::DiskRoom;
 pub use fusefs_types::problems::MEMORY;
 use fusefs_types::{
     FsError, FsResult,
@@ -14,7 +15,10 @@ use fusefs_types::{
     ops::{StateGrowth, Write},
 };
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::{
+    io,
+    sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
+};
 
 /// How full the node is.
 #[derive(Default)]
@@ -26,6 +30,22 @@ pub(crate) struct Room {
     /// The data directory has too little free space.
     disk_full: AtomicBool,
     figures: Mutex<RoomFigures>,
+    /// Counts the mutations that wanted room, admitted or not.
+    demand: AtomicU64,
+    /// Bytes of disk that the images which are being loaded may still take.
+    claimed: AtomicU64,
+}
+
+/// Disk space for an image, until it is loaded.
+pub(crate) struct DiskClaim<'a> {
+    room: &'a Room,
+    bytes: u64,
+}
+
+impl Drop for DiskClaim<'_> {
+    fn drop(&mut self) {
+        self.room.claimed.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
 }
 
 /// The most state that the node has had. The allocator keeps much of what was freed since for the next growth.
@@ -112,14 +132,35 @@ impl Room {
         self.disk_full.load(Ordering::Relaxed)
     }
 
+    /// Claims the space for a replica that starts from an image of this size. It must not take the disk below its mark,
+    /// where all other volumes would stop growing.
+    pub(crate) fn claim_disk(&self, image_bytes: u64, disk: Option<DiskRoom>) -> io::Result<DiskClaim<'_>> {
+        // Inline data is in the checkpoint and in the blob file, and the next checkpoint needs half as much again.
+        let bytes = image_bytes.saturating_mul(2);
+        let (others, claim) = (self.claimed.fetch_add(bytes, Ordering::Relaxed), DiskClaim { room: self, bytes });
+        let more = others.saturating_add(bytes).saturating_add((image_bytes / 2).saturating_mul(3));
+        match disk.and_then(|disk| DiskRoom { needed: disk.needed.saturating_add(more), ..disk }.lack(false)) {
+            Some(lack) => Err(io::Error::new(io::ErrorKind::StorageFull, format!("No space left on device: {lack}"))),
+            None => Ok(claim),
+        }
+    }
+
     /// Whether the state of one more partition would be too much.
     pub(crate) fn is_short(&self) -> bool {
         self.fill() >= Fill::Full || self.disk_full()
     }
 
+    /// A number that changes with each mutation that wants room.
+    pub(crate) fn demand(&self) -> u64 {
+        self.demand.load(Ordering::Relaxed)
+    }
+
     /// Whether a mutation may be proposed. NoSpace: it would make the state grow. Overloaded: as a commit, it waits.
     /// `rated`: how full its partition is said to be. `spills`: it is a create, and only the name stays here.
     pub(crate) fn admit(&self, write: &Write, rated: Fill, spills: bool) -> FsResult<()> {
+        if write.growth() != StateGrowth::Negligible {
+            self.demand.fetch_add(1, Ordering::Relaxed);
+        }
         let (fill, disk_full) = (self.fill().max(rated), self.disk_full());
         if fill < if spills { Fill::Sealed } else { Fill::Full } && !disk_full {
             return Ok(());
@@ -180,8 +221,8 @@ mod tests {
         assert_eq!(step(850, 600), Err(FsError::NoSpace), "a little below is not enough");
         assert_eq!(step(850, 570), Ok(()), "the process keeps what was freed, and uses it again");
         assert_eq!(step(860, 610), Err(FsError::NoSpace));
-        let answered = Write::Append(Append { answered: true, ..Append::new(Ino(2), vec![], 1) });
-        assert_eq!(room.admit(&answered, Fill::Open, false), Ok(()), "its application was told that it is taken");
+        let acknowledged = Write::Append(Append { acknowledged: true, ..Append::new(Ino(2), vec![], 1) });
+        assert_eq!(room.admit(&acknowledged, Fill::Open, false), Ok(()), "its application was told that it is taken");
         assert_eq!(step(700, 610), Ok(()));
         assert_eq!((room.figures().memory, room.figures().memory_limit), (700, 1_000));
         room.measure(5_000, 5_000, 0, &problems);

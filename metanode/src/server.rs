@@ -8,7 +8,7 @@ use crate::{
     settings::{MetanodeSettings, StartError, token_needed},
     work::heartbeat::node_record,
 };
-use fusefs_listener::{Audit, CallServices, Door, follow_token_file, watch_wires};
+use fusefs_listener::{Admission, Audit, CallServices, follow_token_file, watch_networking};
 use fusefs_meta_client::{GrpcTransport, MasterClient, Transport};
 use fusefs_raft_host::{GrpcNet, GrpcServer, GrpcSettings, HostError, PeerService, RealDisk};
 use fusefs_types::{
@@ -17,7 +17,7 @@ use fusefs_types::{
     limits,
     problems::Problems,
 };
-use fusefs_wire::Wires;
+use fusefs_wire::Networking;
 use futures::future::BoxFuture;
 use std::{
     net::SocketAddr,
@@ -34,7 +34,7 @@ use tonic::service::interceptor::InterceptedService;
 /// How long connections may finish their requests at shutdown.
 const DRAIN: Duration = Duration::from_secs(3);
 /// How long the partitions that this node leads may take to find other leaders at shutdown.
-const HAND_OVER: Duration = Duration::from_secs(5);
+const LEADER_TRANSFER: Duration = Duration::from_secs(5);
 
 /// Clock and entropy of the process.
 #[derive(Clone)]
@@ -58,7 +58,7 @@ pub struct Server {
     slot: NodeSlot,
     /// Raft without HTTP, once the host is open.
     peers: Arc<OnceLock<Box<dyn fusefs_listener::Peers>>>,
-    wires: Wires,
+    networking: Networking,
     masters: fusefs_meta_client::MetaSettings,
     transport: Arc<dyn Transport>,
 }
@@ -78,8 +78,8 @@ impl Server {
                 let max = limits::ZONE_BYTES_MAX;
                 return Err(StartError::Settings(format!("--zone has at most {max} bytes, and no control characters")));
             }
-            if settings.delegation_timeout_ms < limits::REVOKE_AFTER_MS {
-                let least = limits::REVOKE_AFTER_MS;
+            if settings.delegation_timeout_ms < limits::DELEGATION_TIMEOUT_MS_MIN {
+                let least = limits::DELEGATION_TIMEOUT_MS_MIN;
                 return Err(StartError::Settings(format!("delegation_timeout_ms must be at least {least}")));
             }
             let identity = Arc::new(Identity::open(&settings.data_dir, &*components.rng)?);
@@ -89,8 +89,8 @@ impl Server {
             if tokens.is_empty() && !bound.ip().is_loopback() {
                 return Err(token_needed(&settings.listen));
             }
-            let wires = Wires::of_server(bound, settings.cluster_token_file.as_deref(), settings.insecure);
-            let wires = wires.map_err(StartError::Settings)?;
+            let networking = Networking::of_server(bound, settings.cluster_token_file.as_deref(), settings.insecure);
+            let networking = networking?;
             let addr = if settings.advertise.is_empty() { bound.to_string() } else { settings.advertise.clone() };
             let known = known::with_remembered(&settings.data_dir, &settings.masters);
             let mut masters = fusefs_meta_client::MetaSettings::showing(known, tokens.clone().into());
@@ -100,9 +100,9 @@ impl Server {
             let audit = audit.ok().map(Arc::new);
             let metrics_token_file = settings.metrics_token_file.clone();
             let slot = NodeSlot { node: Arc::default(), peers: Arc::default(), tokens, metrics_token_file, audit };
-            let transport: Arc<dyn Transport> = Arc::new(GrpcTransport::of_server(wires.clone()));
+            let transport: Arc<dyn Transport> = Arc::new(GrpcTransport::of_server(networking.clone()));
             let peers = Arc::default();
-            Ok(Server { settings, components, identity, listener, addr, slot, peers, wires, masters, transport })
+            Ok(Server { settings, components, identity, listener, addr, slot, peers, networking, masters, transport })
         })
     }
 
@@ -163,7 +163,7 @@ impl Server {
             None => Ok(()),
             Some(node) => tokio::select! {
                 biased;
-                () = hand_over(&mut stopped, node) => Ok(()),
+                () = transfer_leader(&mut stopped, node) => Ok(()),
                 end = &mut serving => Err(StartError::Serve(format!("{end:?}"))),
                 refused = node.clone().report(self.addr.clone()) => refused,
             },
@@ -182,24 +182,24 @@ impl Server {
     /// Takes note of changes of the token file, and of what is wrong with those beside it, until the result is dropped.
     fn follow_files(&self, problems: Problems) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
-        tasks.spawn(watch_wires(self.wires.clone(), problems.clone()));
+        tasks.spawn(watch_networking(self.networking.clone(), problems.clone()));
         if let Some(file) = self.settings.cluster_token_file.clone() {
             tasks.spawn(follow_token_file(file, self.slot.tokens.clone(), problems));
         }
         tasks
     }
 
-    /// Serves the port; until the node is open it answers only that it starts.
+    /// Serves the port; until the node is open it replies only that it is starting.
     fn listen(&self) -> Result<Serving, StartError> {
         let (end, mut ended) = watch::channel(false);
         let router = tonic::service::Routes::new(rpc::service(self.slot.clone()))
             .into_axum_router()
             .merge(rpc::http(self.slot.clone()))
             .fallback(fusefs_listener::unknown_route);
-        let incoming = fusefs_listener::connections(&self.listener, self.wires.clone());
+        let incoming = fusefs_listener::connections(&self.listener, self.networking.clone());
         let incoming = incoming.map_err(|e| StartError::Serve(e.to_string()))?;
         let services = CallServices { peers: self.peers.clone(), operations: Some(Arc::new(self.slot.clone())) };
-        let serving = Door::new(self.slot.tokens.clone()).serve(incoming, router.into(), services, async move {
+        let serving = Admission::new(self.slot.tokens.clone()).serve(incoming, router.into(), services, async move {
             let _ = ended.wait_for(|s| *s).await;
         });
         Ok((tokio::spawn(serving), end))
@@ -219,7 +219,7 @@ impl Server {
         Ok(node)
     }
 
-    /// The cluster this directory belongs to; a new directory asks the masters until they answer.
+    /// The cluster this directory belongs to; a new directory asks the masters until they reply.
     async fn join(&self) -> Result<ClusterId, StartError> {
         let known = self.identity.cluster();
         if known.0 != 0 {
@@ -241,7 +241,7 @@ impl Server {
 
     fn raft_settings(&self, cluster: ClusterId) -> GrpcSettings {
         let (node, address, tokens) = (self.identity.node, self.addr.clone(), self.slot.tokens.clone());
-        GrpcSettings { cluster, node, address, tokens, wires: self.wires.clone() }
+        GrpcSettings { cluster, node, address, tokens, networking: self.networking.clone() }
     }
 
     async fn open(&self, cluster: ClusterId) -> Result<Arc<Metanode>, StartError> {
@@ -269,9 +269,9 @@ impl Server {
     }
 }
 
-/// Waits for the order to stop, and then until other nodes lead what this one led. Meanwhile the port serves, and the
-/// masters go on hearing from this node.
-async fn hand_over(stopped: &mut watch::Receiver<bool>, node: &Metanode) {
+/// Waits for the request to stop, and then until other nodes lead what this one led. Meanwhile the port serves, and
+/// this node keeps reporting to the masters.
+async fn transfer_leader(stopped: &mut watch::Receiver<bool>, node: &Metanode) {
     drop(stopped.wait_for(|s| *s).await);
-    node.host().hand_over_all(HAND_OVER).await;
+    node.host().transfer_leaders(LEADER_TRANSFER).await;
 }

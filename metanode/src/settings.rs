@@ -4,7 +4,7 @@ use crate::identity::IdentityError;
 use fusefs_raft_host::HostError;
 use fusefs_types::{
     auth::{ClusterTokens, read_tokens},
-    hooks::{ForTests, Plant},
+    hooks::{ForTests, Injection},
     limits,
 };
 use serde::{Deserialize, Serialize};
@@ -61,8 +61,8 @@ pub struct MetanodeSettings {
     /// Milliseconds that a dead object stays in the store (PROTOCOL 32), unless a restore point keeps it longer.
     #[serde(default = "default_object_grace_ms")]
     pub object_grace_ms: u64,
-    /// Milliseconds that other mounts wait for an unresponsive mount that holds a delegation, at least 10000. After
-    /// that it is revoked, and changes that the mount has acknowledged but not sent may conflict with newer ones.
+    /// Milliseconds for which a stopped client on a living machine is not evicted although others wait for it, at least
+    /// 10000. A longer `--evict-after` of its volume takes precedence.
     #[serde(default = "default_delegation_timeout_ms")]
     pub delegation_timeout_ms: u64,
     /// Bytes of one log segment.
@@ -81,17 +81,17 @@ pub struct MetanodeSettings {
     /// For tests of the tests.
     #[doc(hidden)]
     #[serde(skip)]
-    pub planted: ForTests<Planted>,
+    pub injected: ForTests<Injected>,
 }
 
 /// Bugs that the simulation plants on purpose, to see that its oracles notice them. All off in production.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Planted {
+pub struct Injected {
     /// Partitions learn of a session when it changes something in them, not before.
     pub attaches_late: bool,
     /// In raft.
-    pub raft: fusefs_raft_host::Planted,
+    pub raft: fusefs_raft_host::Injected,
     /// In the state machine.
     pub state: fusefs_meta_state::Faults,
     /// Levels that the node takes its binary to be ahead of its state machine, as beside older replicas.
@@ -128,10 +128,10 @@ pub struct Planted {
     pub commits_need_room: bool,
 }
 
-impl Plant for Planted {
-    const NONE: &'static Planted = &Planted {
+impl Injection for Injected {
+    const NONE: &'static Injected = &Injected {
         attaches_late: false,
-        raft: *fusefs_raft_host::Planted::NONE,
+        raft: *fusefs_raft_host::Injected::NONE,
         state: *fusefs_meta_state::Faults::NONE,
         newer: 0,
         refuse_ahead: false,
@@ -176,7 +176,7 @@ fn default_log_segment_bytes() -> u64 {
 fn default_checkpoint_bytes() -> u64 {
     limits::CHECKPOINT_LOG_BYTES
 }
-fn default_blob_segment_bytes() -> u64 {
+pub(crate) fn default_blob_segment_bytes() -> u64 {
     limits::BLOB_SEGMENT_BYTES
 }
 fn default_move_bytes_per_s() -> u64 {
@@ -207,7 +207,7 @@ impl MetanodeSettings {
             checkpoint_bytes: default_checkpoint_bytes(),
             blob_segment_bytes: default_blob_segment_bytes(),
             move_bytes_per_s: default_move_bytes_per_s(),
-            planted: ForTests::default(),
+            injected: ForTests::default(),
         }
     }
 }
@@ -221,6 +221,9 @@ pub enum StartError {
     /// The token file.
     #[error("cannot read the cluster token {0}: {1}")]
     Token(PathBuf, std::io::Error),
+    /// The files for TLS, or their absence.
+    #[error(transparent)]
+    Networking(#[from] fusefs_wire::NetworkingError),
     /// The port.
     #[error("cannot bind {0}: {1}; choose another --listen address or stop what uses it")]
     Bind(String, std::io::Error),
@@ -242,7 +245,7 @@ impl MetanodeSettings {
     /// The cluster token, if a file is configured.
     pub(crate) fn tokens(&self) -> Result<ClusterTokens, StartError> {
         let Some(file) = &self.cluster_token_file else { return Ok(ClusterTokens::default()) };
-        let bytes = std::fs::read(file).map_err(|e| StartError::Token(file.clone(), e))?;
+        let bytes = fusefs_wire::read_config(file).map_err(|e| StartError::Token(file.clone(), e))?;
         read_tokens(&bytes).map(ClusterTokens::from).map_err(|_| {
             StartError::Settings(format!(
                 "the cluster token in {} must be 16 to 1024 printable ASCII characters",

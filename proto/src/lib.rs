@@ -44,5 +44,5 @@ pub mod raft {
     }
 }
 
-pub mod calls;
 pub mod convert;
+pub mod framed;

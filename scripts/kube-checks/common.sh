@@ -46,7 +46,7 @@ chart() { # chart install|upgrade [HELM OPTION...]
   "$HELM" "$1" fusefs deploy/helm/fusefs -n fusefs ${FUSEFS_KUBE_VALUES:+-f "$FUSEFS_KUBE_VALUES"} "${@:2}" -f - >/dev/null <<END
 image: {repository: ${FUSEFS_KUBE_IMAGE%:*}, tag: "${FUSEFS_KUBE_IMAGE##*:}"}
 tls: {insecureStores: true${KEYS:+, mode: required, issuer: helm}}
-storageClasses: [{name: fusefs, parameters: {owner: "65532:65532", purge: "${PURGE:-false}", evictAfter: "${EVICT_AFTER:-off}"}}]
+storageClasses: [{name: fusefs, parameters: {owner: "65532:65532", purge: "${PURGE:-false}"}}]
 stores: [{name: main, url: "$URL", region: us-east-1, existingSecret: s3-main${KEYS:+, compress: zstd, keySecrets: [$KEYS]}}]
 END
   local part

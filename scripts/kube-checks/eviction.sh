@@ -27,7 +27,7 @@ leads() { [ "$(kubectl logs "$1")" = leads ]; }
 # The servers and the store run elsewhere.
 kubectl cordon "$node"
 start_s3
-EVICT_AFTER=60s install
+install
 claim shared
 contender holder "$node"
 eventually leads holder

@@ -1,5 +1,6 @@
 //! Dependency direction of ARCHITECTURE.md and the purity of the state crates, read from the manifests.
 
+use crate::{source::is_code, style::is_comment};
 use anyhow::{Context, Result};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,24 +18,67 @@ const EDGES: &[(&str, &[&str])] = &[
     ("libs/cluster-state", &["types"]),
     ("libs/listener", &["types", "proto", "wire"]),
     ("libs/raft-host", &["types", "proto", "wire", "listener"]),
-    ("libs/data-path", &["types", "deadline"]),
+    ("libs/data-path", &["types", "deadline", "wire"]),
     ("libs/meta-client", &["types", "deadline", "proto", "wire"]),
     ("libs/import", &["types", "data-path", "meta-client"]),
+    ("libs/points", &["types", "cluster-state", "data-path"]),
     ("libs/mount-host", &["types", "data-path"]),
+    ("libs/bench", &["mount-host"]),
     (
         "master",
-        &["types", "jobs", "proto", "wire", "listener", "cluster-state", "raft-host", "data-path", "meta-client"],
+        &[
+            "types",
+            "jobs",
+            "proto",
+            "wire",
+            "listener",
+            "cluster-state",
+            "raft-host",
+            "data-path",
+            "points",
+            "meta-client",
+        ],
     ),
     (
         "metanode",
-        &["types", "jobs", "proto", "wire", "listener", "meta-state", "raft-host", "data-path", "meta-client"],
+        &[
+            "types",
+            "jobs",
+            "proto",
+            "wire",
+            "listener",
+            "meta-state",
+            "raft-host",
+            "data-path",
+            "points",
+            "meta-client",
+        ],
     ),
     ("fuse-client", &["types", "proto", "meta-state", "meta-client", "data-path", "mount-host"]),
     ("csi-driver", &["types", "proto", "wire", "meta-client", "mount-host"]),
     ("libs/local-cluster", &["types", "proto", "wire", "master", "metanode", "meta-client", "raft-host", "data-path"]),
     (
+        "admin",
+        &[
+            "types",
+            "proto",
+            "wire",
+            "cluster-state",
+            "meta-state",
+            "data-path",
+            "points",
+            "meta-client",
+            "import",
+            "mount-host",
+            "metanode",
+            "fuse-client",
+        ],
+    ),
+    (
         "cli",
         &[
+            "admin",
+            "bench",
             "types",
             "proto",
             "wire",
@@ -44,7 +88,6 @@ const EDGES: &[(&str, &[&str])] = &[
             "fuse-client",
             "mount-host",
             "meta-client",
-            "meta-state",
             "data-path",
             "listener",
             "csi-driver",
@@ -90,6 +133,15 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("clap", &["cli"]),
     ("tracing-subscriber", &["cli", "chaos-tests"]),
 ];
+
+/// The files of `cli` that may name a server's crate: they start the server, or share a text or a rule with its HTTP
+/// API. All others reach a cluster through `admin`.
+const SERVER_USERS: &[&str] =
+    &["mod.rs", "serve.rs", "odd_settings.rs", "proofs.rs", "token.rs", "node.rs", "dev", "source"];
+/// What only `cli` may do with the terminal.
+const PRINTING: &[&str] = &["print!", "println!", "stdout()", "stderr()", "stdin()"];
+/// Crates that return reports.
+const ENGINES: &[&str] = &["admin/src/", "libs/bench/src/", "libs/points/src/"];
 
 /// The feature by which tests change the product (`libs/types/src/hooks.rs`).
 const HOOKS: &str = "test-hooks";
@@ -161,6 +213,9 @@ pub fn check(root: &Path) -> Result<Vec<String>> {
         workspace.get("workspace").and_then(|w| w.as_table()).map(|w| hooks("workspace", w)).unwrap_or_default(),
     );
     out.extend(pure_sources(root)?);
+    for path in crate::rust_files(root)? {
+        out.extend(division_of_work(&path.strip_prefix(root)?.to_string_lossy(), &std::fs::read_to_string(&path)?));
+    }
     Ok(out)
 }
 
@@ -178,6 +233,22 @@ fn hooks(folder: &str, table: &toml::Table) -> Vec<String> {
         }
     }
     out
+}
+
+/// `cli` parses, calls and prints, and the engines do the rest.
+fn division_of_work(path: &str, text: &str) -> Vec<String> {
+    let may_name_servers = |file: &str| SERVER_USERS.iter().any(|user| file.starts_with(user));
+    let (banned, rule) = match path {
+        _ if !is_code(path) => return Vec::new(),
+        _ if ENGINES.iter().any(|folder| path.starts_with(folder)) => (PRINTING, "return it, and let `cli` print it"),
+        _ if path.starts_with("cli/src/") && !path.strip_prefix("cli/src/cmd/").is_some_and(may_name_servers) => {
+            (&["fusefs_master::", "fusefs_metanode::"][..], "work with a server's internals belongs in `admin`")
+        }
+        _ => return Vec::new(),
+    };
+    let lines = text.lines().zip(1_usize..).filter(|(line, _)| !is_comment(line));
+    let found = lines.filter_map(|(line, number)| Some((banned.iter().find(|word| line.contains(**word))?, number)));
+    found.map(|(word, number)| format!("{path}:{number}: names {word}; {rule}")).collect()
 }
 
 /// The pure crates' sources name no clock, file, thread or network.
@@ -199,7 +270,15 @@ fn pure_sources(root: &Path) -> Result<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
-    use super::hooks;
+    use super::{division_of_work, hooks};
+
+    #[test]
+    fn engines_do_not_print_and_commands_do_not_reach_into_servers() {
+        let text = "use fusefs_master::Core;\n// println!\nfn f() { eprintln!(\"x\") }";
+        let problems = |path| division_of_work(path, text).len();
+        assert_eq!(["admin/src/fsck.rs", "cli/src/cmd/fsck.rs", "cli/src/show.rs"].map(problems), [1; 3]);
+        assert_eq!(["cli/src/cmd/serve.rs", "cli/src/cmd/golden_tests.rs", "master/src/lib.rs"].map(problems), [0; 3]);
+    }
 
     #[test]
     fn releases_get_no_paused_clock() {

@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// The table of the operations.
 const OPERATIONS: &str = "libs/types/src/ops/mod.rs";
-/// Where people read what they must touch.
+/// Where contributors read what they must touch.
 const GUIDE: &str = "CONTRIBUTING.md";
 /// Parts of the guide that list all places.
 const PARTS: &[&str] = &["How to add an operation", "How to add a call to the masters"];

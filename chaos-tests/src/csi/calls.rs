@@ -41,7 +41,7 @@ fn is_final(status: &Status) -> bool {
         status.code(),
         Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable | Code::ResourceExhausted | Code::Aborted
     );
-    // A connection that broke has no code of its own here; Go's library answers Unavailable.
+    // A connection that broke has no code of its own here; Go's library returns Unavailable.
     let broken = status.source().is_some() || matches!(status.code(), Code::Unknown);
     !known && !broken
 }
@@ -110,10 +110,10 @@ impl CsiCaller {
         }
     }
 
-    /// Waits until the plugin answers.
+    /// Waits until the plugin responds.
     pub fn wait_ready(&self, plugin: &Plugin) -> Result<()> {
         let start = now_ns();
-        while !self.runtime.block_on(plugin.answers()) {
+        while !self.runtime.block_on(plugin.responds()) {
             plugin.revive()?;
             if now_ns() - start > PATIENCE.as_nanos() as u64 {
                 return Err(anyhow!("{} does not answer; its log ends with:\n{}", plugin.name, plugin.log_tail()));

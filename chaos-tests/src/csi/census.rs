@@ -25,7 +25,7 @@ pub fn nothing_stacked(node: &Namespace) -> Result<usize> {
 }
 
 /// Open files of plugins, node keepers and mountds at rest: the fewest that were seen within a while, because a daemon
-/// holds the connection of an answered call for a moment more.
+/// holds the connection of a completed call for a moment more.
 pub fn fds(rig: &Rig) -> Result<Vec<usize>> {
     let look = || -> Result<Vec<usize>> { rig.daemons().into_iter().map(Daemon::fds).collect() };
     let mut fewest = look()?;

@@ -39,7 +39,7 @@ pub struct Kills {
     pub survivors_min: usize,
     /// Longest time until a mount was whole again, in ms.
     pub whole_ms: u64,
-    /// Longest time until a killed plugin answered, in ms.
+    /// Longest time until a killed plugin responded, in ms.
     pub ready_ms: u64,
 }
 

@@ -14,13 +14,13 @@ use std::{
 /// A volume, and how all nodes mount it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Volume {
-    /// Volume id, as in the driver's answers.
+    /// Volume id, as in the driver's replies.
     pub id: String,
     /// Access mode.
     pub mode: Mode,
     /// Mount flags.
     pub flags: Vec<String>,
-    /// What its class has told the nodes.
+    /// What its class has passed to the nodes.
     pub context: HashMap<String, String>,
 }
 
@@ -129,6 +129,6 @@ pub trait Driver: Send + Sync {
     fn kill_node_keeper(&self, node: usize) -> Result<BTreeSet<u32>>;
     /// The same for the node's mountd, alone or with all mount hosts and their clients.
     fn kill_mountd(&self, node: usize, hosts: bool) -> Result<BTreeSet<u32>>;
-    /// Waits until the plugin of a node (None: the controller) answers.
+    /// Waits until the plugin of a node (None: the controller) responds.
     fn plugin_ready(&self, node: Option<usize>) -> Result<()>;
 }

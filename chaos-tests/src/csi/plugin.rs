@@ -57,8 +57,8 @@ impl Plugin {
         endpoint.connect().await.map_err(|e| Status::unavailable(format!("no connection: {e}")))
     }
 
-    /// Whether the plugin answers Probe.
-    pub async fn answers(&self) -> bool {
+    /// Whether the plugin replies to Probe.
+    pub async fn responds(&self) -> bool {
         let Ok(channel) = self.connect().await else { return false };
         IdentityClient::new(channel).probe(ProbeRequest {}).await.is_ok()
     }

@@ -20,7 +20,7 @@ pub enum NodePart {
     /// PID 1 of fuse pods.
     Supervisor,
     /// Client of a mount.
-    Worker,
+    Client,
     /// Mount daemon.
     Mountd,
     /// kubelet.
@@ -39,7 +39,7 @@ impl NodePart {
             NodePart::Controller => role == "csi" && args.contains("--mode=controller"),
             NodePart::Keeper => role == "node-keeper",
             NodePart::Supervisor => role == "fuse-pod",
-            NodePart::Worker => role == "client",
+            NodePart::Client => role == "client",
             NodePart::Mountd => role == "mountd",
         }
     }
@@ -51,7 +51,7 @@ impl NodePart {
             NodePart::Controller => "controller",
             NodePart::Keeper => "node keeper",
             NodePart::Supervisor => "supervisor",
-            NodePart::Worker => "worker",
+            NodePart::Client => "worker",
             NodePart::Mountd => "mount daemon",
             NodePart::Kubelet => "kubelet",
         }

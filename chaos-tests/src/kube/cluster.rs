@@ -240,7 +240,7 @@ pub fn only_on<T>(cluster: &KubeCluster, node: &str, act: impl FnOnce() -> Resul
     result
 }
 
-/// Calls `yes` until it returns true; returns how long that took. A cluster in trouble may answer with errors: the last
+/// Calls `yes` until it returns true; returns how long that took. A cluster in trouble may reply with errors: the last
 /// one is reported if `patience` ends.
 pub fn until(what: &str, patience: Duration, yes: impl FnMut() -> Result<bool>) -> Result<Duration> {
     until_every(LOOK, what, patience, yes)

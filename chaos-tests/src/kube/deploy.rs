@@ -274,7 +274,7 @@ impl<'a> Release<'a> {
         self.hand_out()
     }
 
-    /// Asks the masters with the program itself; returns what `--json` prints.
+    /// Queries the masters with the program itself; returns what `--json` prints.
     pub fn ask(&self, command: &[&str]) -> Result<Value> {
         ask_masters(self.cluster, command)
     }
@@ -364,7 +364,7 @@ fn new_authority() -> Result<TempDir> {
     Ok(dir)
 }
 
-/// Gives the S3 server an order about its users. The server is the first process of its container.
+/// Sends the S3 server a command about its users. The server is the first process of its container.
 pub fn s3_admin(cluster: &KubeCluster, order: &[&str]) -> Result<()> {
     let own = ["/proc/1/exe", "admin", "--access", KEYS.0, "--secret", KEYS.1];
     let command = [&own[..], &["--endpoint-url", "http://127.0.0.1:7070"], order].concat();
@@ -481,7 +481,7 @@ pub fn ask_masters(cluster: &KubeCluster, command: &[&str]) -> Result<Value> {
     let mut whole = vec!["fusefs"];
     whole.extend(command);
     whole.extend(["--json", "--master", "127.0.0.1:7000"]);
-    // The master of a lost node does not answer.
+    // The master of a lost node does not respond.
     let mut last = None;
     for i in 0..3 {
         match cluster.ask(RELEASE, &format!("fs-master-{i}"), &whole) {

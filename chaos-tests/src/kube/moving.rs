@@ -76,7 +76,7 @@ impl<'a> MovingSet<'a> {
         let name = format!("{}-{i}", self.name);
         let pod = self.cluster.get("pod", APPS, &name)?.with_context(|| format!("there is no pod {name}"))?;
         let restarts = pod["status"]["containerStatuses"][0]["restartCount"].as_u64().unwrap_or(0);
-        // A kubelet that was stopped does not answer.
+        // A kubelet that was stopped does not respond.
         let logs = self.cluster.run(&["logs", "-n", APPS, &name, "--request-timeout=10s"])?;
         let error = logs.lines().find(|l| l.starts_with("ERROR") || l.starts_with("BEFORE"));
         ensure!(error.is_none() && restarts == 0, "{name} ended {restarts} times: {}", error.unwrap_or_default());

@@ -3,18 +3,18 @@
 //!
 //! * [`work`] runs the jobs: one thread each (fcntl locks: one process each), everything derived from one seed.
 //! * [`io`] is the only way to the file system: every call is timed, every unexpected errno is recorded. Nothing is
-//!   retried, `EINTR` least of all. It can corrupt calls on purpose ([`plant`]), which proves that the jobs notice.
+//!   retried, `EINTR` least of all. It can corrupt calls on purpose ([`inject`]), which proves that the jobs notice.
 //! * [`shadow`] is what must be in the tree afterwards, also after every client was mounted again.
-//! * [`nemesis`] kills processes, [`storm`] cuts wires meanwhile.
+//! * [`nemesis`] kills processes, and [`storm`] breaks network links meanwhile.
 //! * [`worker`] starts and judges a workload process, [`cli`] is its command line, [`plan`] what it does.
 
 pub mod cli;
+pub mod inject;
 pub mod io;
 pub mod jobs;
 pub mod mounted;
 pub mod nemesis;
 pub mod plan;
-pub mod plant;
 pub mod proxy;
 pub mod record;
 pub mod shadow;

@@ -194,7 +194,7 @@ impl Mount for Mounted {
         Ok(MountCounters {
             clients,
             rpcs: sum("rpcs"),
-            answered: self.metrics.iter().filter_map(|a| metric(a, "fusefs_answered_total").ok()).sum(),
+            write_behind: self.metrics.iter().filter_map(|a| metric(a, "fusefs_answered_total").ok()).sum(),
             requests: sum("requests"),
             resent: sum("resent"),
             reserved: sum("reserved") + sum("rewritten"),

@@ -32,15 +32,15 @@ pub struct MountCounters {
     pub clients: u64,
     /// Calls to metanodes, repeated ones included.
     pub rpcs: u64,
-    /// Changes of which metanodes heard when a mount of the cluster had answered them by itself.
-    pub answered: u64,
+    /// Write-behind operations that metanodes received after a mount of the cluster had acknowledged them locally.
+    pub write_behind: u64,
     /// Requests read.
     pub requests: u64,
     /// Of these: sent again by the kernel.
     pub resent: u64,
     /// Found in the slots and served again.
     pub reserved: u64,
-    /// Operations that the cluster answered from its stored replies.
+    /// Operations that the cluster served from its stored replies.
     pub repeated: u64,
     /// Journal records replayed.
     pub replayed: u64,

@@ -1,6 +1,6 @@
-//! What a workload does, and how its processes tell each other on their command lines.
+//! What a workload does, and how its processes pass that to each other on their command lines.
 
-use super::plant::Plant;
+use super::inject::Injection;
 use anyhow::{Context, Result, bail};
 use std::{
     collections::BTreeMap,
@@ -25,8 +25,8 @@ pub struct WorkPlan {
     pub lockers: u64,
     /// A call that takes longer than this is a hang and ends the process.
     pub hang: Duration,
-    /// Planted corruption.
-    pub plant: Option<Plant>,
+    /// Injected corruption.
+    pub inject: Option<Injection>,
     /// Pause between two steps of a thread, for machines where other things have to run, too.
     pub pace: Duration,
 }
@@ -42,7 +42,7 @@ impl WorkPlan {
             only: Vec::new(),
             lockers: 3,
             hang: Duration::from_secs(180),
-            plant: None,
+            inject: None,
             pace: Duration::ZERO,
         }
     }
@@ -87,8 +87,8 @@ pub fn words(plan: &WorkPlan) -> Vec<String> {
     if !plan.only.is_empty() {
         out.extend(["--only".into(), plan.only.join(",")]);
     }
-    if let Some(plant) = plan.plant {
-        out.extend(["--plant".into(), plant.name().into()]);
+    if let Some(inject) = plan.inject {
+        out.extend(["--plant".into(), inject.name().into()]);
     }
     out
 }
@@ -127,7 +127,7 @@ impl Args {
         if let Some(only) = self.0.get("only") {
             plan.only = only.split(',').map(str::to_owned).collect();
         }
-        plan.plant = self.0.get("plant").map(|p| p.parse::<Plant>()).transpose().map_err(anyhow::Error::msg)?;
+        plan.inject = self.0.get("plant").map(|p| p.parse::<Injection>()).transpose().map_err(anyhow::Error::msg)?;
         Ok(plan)
     }
 }

@@ -1,4 +1,4 @@
-//! A TCP gate in front of a server: lets everything through, plays an overloaded S3 server, answers some requests
+//! A TCP gate in front of a server. It lets everything through, plays an overloaded S3 server, replies to some requests
 //! itself, or holds back what clients send and releases it later, also when the client has died meanwhile.
 
 use anyhow::Result;
@@ -33,31 +33,31 @@ pub enum GateMode {
     Late(Duration),
     /// Every second HTTP request gets 503 SlowDown, on connections that stay; the others go through.
     Half,
-    /// The server executes everything. Its answer is spoiled, unless the same was asked before.
+    /// The server executes everything. Its response is spoiled, unless the same request was sent before.
     Spoils(Spoil),
     /// A PUT whose head lacks this text is refused with this status and error code, as by a bucket's policy.
     Demands(&'static str, u16, &'static str),
 }
 
-/// What happens to an answer.
+/// What happens to a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Spoil {
-    /// The connection ends in the place of the answer to a PUT.
+    /// The connection ends instead of delivering the response to a PUT.
     LostPut,
-    /// The answer to a GET has a flipped bit in its body.
+    /// The response to a GET has a flipped bit in its body.
     FlippedGet,
-    /// The connection ends within the body of the answer to a GET.
+    /// The connection ends within the body of the response to a GET.
     CutGet,
 }
 
 impl Spoil {
-    /// The method of the requests that it hits, and the place in their answers. No head is so long.
+    /// The method of the requests that it hits, and the offset in their responses. No head is so long.
     fn aim(self) -> (&'static str, usize) {
         if self == Spoil::LostPut { ("put ", 0) } else { ("get ", 2048) }
     }
 }
 
-/// What happens to the next answer on a connection, and after how many more bytes.
+/// What happens to the next response on a connection, and after how many more bytes.
 type NextSpoil = Mutex<Option<(Spoil, usize)>>;
 
 /// How far a connection is in its HTTP requests, which follow one another.
@@ -119,12 +119,12 @@ struct GateState {
     data_requests: [AtomicU64; 2],
     /// Requests of any kind.
     requests: AtomicU64,
-    answered_bytes: AtomicU64,
+    replied_bytes: AtomicU64,
     /// Requests that came in [`GateMode::Half`].
     tossed: AtomicU64,
     /// What clients have sent, while that is recorded.
     tape: Mutex<Option<Vec<u8>>>,
-    /// Requests that have had their spoiled answer since the mode was set.
+    /// Requests that have had their spoiled response since the mode was set.
     spoiled: Mutex<BTreeSet<String>>,
     /// See [`LATE_MAX`].
     late_max: Duration,
@@ -164,7 +164,7 @@ impl TcpGate {
             held: AtomicU64::new(0),
             data_requests: Default::default(),
             requests: AtomicU64::new(0),
-            answered_bytes: AtomicU64::new(0),
+            replied_bytes: AtomicU64::new(0),
             tossed: AtomicU64::new(0),
             spoiled: Mutex::default(),
             tape: Mutex::default(),
@@ -195,7 +195,7 @@ impl TcpGate {
         }
         self.state.changed.notify_all();
     }
-    /// 503 answers and spoiled ones so far.
+    /// The number of 503 responses and spoiled ones so far.
     pub fn refused(&self) -> u64 {
         self.state.refused.load(Ordering::SeqCst)
     }
@@ -212,8 +212,8 @@ impl TcpGate {
         self.state.requests.load(Ordering::SeqCst)
     }
     /// Bytes that the server has sent so far.
-    pub fn answered_bytes(&self) -> u64 {
-        self.state.answered_bytes.load(Ordering::SeqCst)
+    pub fn replied_bytes(&self) -> u64 {
+        self.state.replied_bytes.load(Ordering::SeqCst)
     }
     /// Pieces and requests held back so far.
     pub fn held(&self) -> u64 {
@@ -244,30 +244,30 @@ impl GateState {
         let (rest, (ended, end)) = (server.try_clone()?, mpsc::channel::<()>());
         let next = Arc::new(NextSpoil::default());
         let (gate, told) = (self.clone(), next.clone());
-        let answers = std::thread::spawn(move || {
-            let _ = gate.answer(&mut from_server, &mut to_client, &told); // ends with either side
+        let replies = std::thread::spawn(move || {
+            let _ = gate.reply(&mut from_server, &mut to_client, &told); // ends with either side
             let _ = to_client.shutdown(Shutdown::Write);
             drop(ended);
         });
         let result = self.forward(client, server, &next);
         // The server may still execute what a dead client has sent, and would give up if it saw the end of the
-        // connection. When it has nothing to answer, it would wait for the next request for ever.
+        // connection. When it has nothing to reply to, it would wait for the next request for ever.
         if result.is_err() && end.recv_timeout(self.late_max) == Err(RecvTimeoutError::Timeout) {
             let _ = rest.shutdown(Shutdown::Both);
         }
-        let _ = answers.join();
+        let _ = replies.join();
         self.live.lock().retain(|(of, _)| *of != from);
         result
     }
-    /// Copies the server's answers to the client.
-    fn answer(&self, server: &mut TcpStream, client: &mut TcpStream, next: &NextSpoil) -> std::io::Result<()> {
+    /// Copies the server's responses to the client.
+    fn reply(&self, server: &mut TcpStream, client: &mut TcpStream, next: &NextSpoil) -> std::io::Result<()> {
         let mut buf = vec![0; 64 << 10];
         loop {
             let n = server.read(&mut buf)?;
             if n == 0 {
                 return Ok(());
             }
-            self.answered_bytes.fetch_add(n as u64, Ordering::SeqCst);
+            self.replied_bytes.fetch_add(n as u64, Ordering::SeqCst);
             let mut next = next.lock();
             let passes = if buf[..n].starts_with(b"HTTP/1.1 100") { 0 } else { n };
             let hit = next.take_if(|(_, at)| *at < passes);
@@ -295,7 +295,7 @@ impl GateState {
             self.data_requests[kind].fetch_add(1, Ordering::SeqCst);
         }
     }
-    /// What happens to the answer to the request that begins with these bytes.
+    /// What happens to the response to the request that begins with these bytes.
     fn spoil(&self, mode: GateMode, begin: &[u8]) -> Option<(Spoil, usize)> {
         let GateMode::Spoils(how) = mode else { return None };
         let ((method, at), text) = (how.aim(), String::from_utf8_lossy(begin).to_ascii_lowercase());
@@ -385,7 +385,7 @@ impl GateState {
             self.slow_down(&mut client)?;
         }
     }
-    /// Answers a request with 503.
+    /// Responds to a request with 503.
     fn slow_down(&self, client: &mut TcpStream) -> std::io::Result<()> {
         const BODY: &str =
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?><Error><Code>SlowDown</Code><Message>injected</Message></Error>";

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, path::Path, sync::Arc};
 const PROBLEMS_KEPT: usize = 100;
 /// Calls slower than this are kept one by one, for the pauses (µs).
 const SLOW_US: u64 = 5_000;
-/// Calls that the kernel never answers by itself: if one of them returns, a client serves.
+/// Calls that the kernel never serves by itself: if one of them returns, a client is serving.
 const SERVED: &[&str] = &[
     "create",
     "append",
@@ -25,7 +25,7 @@ const SERVED: &[&str] = &[
     "ftruncate",
 ];
 /// Ends of such calls that a process keeps.
-const ANSWERS_KEPT: usize = 1_000_000;
+const REPLIES_KEPT: usize = 1_000_000;
 /// Slow calls that a process keeps.
 const SLOW_KEPT: usize = 50_000;
 /// Buckets of a histogram: bucket i counts calls below 2^i µs.
@@ -134,8 +134,8 @@ pub struct WorkReport {
     pub latency: BTreeMap<String, Latency>,
     /// Slow calls.
     pub slow: Vec<Slow>,
-    /// When calls returned that the kernel cannot answer by itself (CLOCK_MONOTONIC, ns), in order.
-    pub answers: Vec<u64>,
+    /// When calls returned that the kernel cannot serve by itself (CLOCK_MONOTONIC, ns), in order.
+    pub replies: Vec<u64>,
     /// Whether the final comparisons were made.
     pub finished: bool,
 }
@@ -161,20 +161,20 @@ impl WorkReport {
         };
         marks.iter().map(|m| pause(*m)).collect()
     }
-    /// For each time in `marks`: the longest time without an answer before the next mark and within 10 s, in ms. What
-    /// follows the last answer of all is no silence: the work is over.
+    /// For each time in `marks`: the longest time without a reply before the next mark and within 10 s, in ms. What
+    /// follows the last reply of all is no silence: the work is over.
     pub fn silences_ms(&self, marks: &[u64]) -> Vec<f64> {
         let silence = |(i, mark): (usize, &u64)| {
             let end = marks.get(i + 1).copied().unwrap_or(u64::MAX).min(mark + 10_000_000_000);
-            let after = &self.answers[self.answers.partition_point(|a| a < mark)..];
+            let after = &self.replies[self.replies.partition_point(|a| a < mark)..];
             let mut last = *mark;
             let mut longest = 0;
-            for answer in after {
-                longest = longest.max((*answer).min(end) - last);
-                if *answer >= end {
+            for reply in after {
+                longest = longest.max((*reply).min(end) - last);
+                if *reply >= end {
                     break;
                 }
-                last = *answer;
+                last = *reply;
             }
             longest as f64 / 1e6
         };
@@ -193,8 +193,8 @@ impl WorkReport {
             self.latency.entry(call.clone()).or_default().merge(latency);
         }
         self.slow.extend(other.slow);
-        self.answers.extend(other.answers);
-        self.answers.sort_unstable();
+        self.replies.extend(other.replies);
+        self.replies.sort_unstable();
         self.finished &= other.finished;
     }
     /// The problems in lines.
@@ -284,11 +284,11 @@ impl Recorder {
         }
     }
     /// Adds what one thread counted.
-    pub fn absorb(&self, job: &str, steps: u64, latency: &BTreeMap<&'static str, Latency>, answers: &[u64]) {
+    pub fn absorb(&self, job: &str, steps: u64, latency: &BTreeMap<&'static str, Latency>, replies: &[u64]) {
         let mut report = self.report.lock();
-        if report.answers.len() + answers.len() <= ANSWERS_KEPT {
-            report.answers.extend(answers);
-            report.answers.sort_unstable();
+        if report.replies.len() + replies.len() <= REPLIES_KEPT {
+            report.replies.extend(replies);
+            report.replies.sort_unstable();
         }
         *report.steps.entry(job.into()).or_default() += steps;
         for (call, l) in latency {
@@ -322,8 +322,8 @@ mod tests {
     #[test]
     fn a_silence_that_outlasts_the_next_mark_counts() {
         let ms = |list: &[u64]| list.iter().map(|n| n * 1_000_000).collect::<Vec<_>>();
-        let silences = |answers: &[u64], marks: &[u64]| {
-            WorkReport { answers: ms(answers), ..WorkReport::default() }.silences_ms(&ms(marks))
+        let silences = |replies: &[u64], marks: &[u64]| {
+            WorkReport { replies: ms(replies), ..WorkReport::default() }.silences_ms(&ms(marks))
         };
         assert_eq!(silences(&[5, 110, 130, 260, 270], &[100, 200]), [70.0, 60.0]);
         assert_eq!(silences(&[350], &[100, 200, 300]), [100.0, 100.0, 50.0], "no answer between the marks");

@@ -1,4 +1,4 @@
-//! Cuts one random wire after the other while a test does something else.
+//! Breaks one random network link after the other while a test does something else.
 
 use super::{Rng, nemesis::pause, now_ns};
 use crate::{
@@ -36,12 +36,12 @@ struct StormCounts {
     packets: AtomicU64,
 }
 
-/// Cuts wires until it is ended or dropped.
+/// Breaks links until it is ended or dropped.
 pub struct Storm(Option<(JoinHandle<Result<()>>, Arc<StormCounts>)>);
 
 impl Storm {
-    /// Cuts what mounts, or all processes, send to any server of the deployment, and what that server answers.
-    /// Without a network of the test's own it cuts nothing, and prints that.
+    /// Blocks what mounts, or all processes, send to any server of the deployment, and that server's replies.
+    /// Without a network of the test's own it blocks nothing, and prints that.
     pub fn start(stack: &Stack, seed: u64) -> Result<Storm> {
         let Some(network) = Network::here() else {
             println!("no wires are cut: a network of the test's own needs root");

@@ -98,7 +98,7 @@ impl Run {
     /// Runs a job from its start to its end. Drops `up` when the job has started.
     fn thread(&self, spec: &Spec, i: usize, me: u16, shared: Arc<JobShared>, up: std::sync::mpsc::Sender<()>) {
         let name = format!("{}{me}", spec.name);
-        let mut io = Io::new(&self.recorder, &name, self.plan.plant);
+        let mut io = Io::new(&self.recorder, &name, self.plan.inject);
         let (mut generation, mut up) = (0, Some(up));
         let last = loop {
             let dir = self.directory(spec, &name, generation);
@@ -188,7 +188,7 @@ pub fn locker(plan: &WorkPlan, dir: &Path, me: u64, stop: &AtomicBool) -> Result
     watch(&recorder, plan.hang, plan.report());
     let mut mine = 0;
     {
-        let mut io = Io::new(&recorder, &format!("{FCNTL}{me}"), plan.plant);
+        let mut io = Io::new(&recorder, &format!("{FCNTL}{me}"), plan.inject);
         let rng = Rng::new(plan.seed, 0xfc00 + me);
         let result: StepResult = (|| {
             let mut job = RangeLocks::open(&mut io, dir, me, rng)?;
@@ -197,6 +197,7 @@ pub fn locker(plan: &WorkPlan, dir: &Path, me: u64, stop: &AtomicBool) -> Result
                 let done = job.step(&mut io);
                 mine = job.mine;
                 done?;
+                pause(plan.pace);
             }
             job.close(&mut io)
         })();

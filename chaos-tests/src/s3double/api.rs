@@ -13,7 +13,7 @@ use s3s::{
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
-/// Keys of one list answer.
+/// Keys in one list response.
 const PAGE: usize = 1000;
 /// How the token begins that follows an empty page.
 const RESUMES: &str = "resume:";
@@ -44,7 +44,7 @@ impl Api {
     fn may_list<T>(&self, req: &S3Request<T>, prefix: Option<&str>) -> S3Result<()> {
         self.0.given.check(req, "s3:ListBucket", &format!("arn:aws:s3:::{BUCKET}"), prefix)
     }
-    /// An object as its reader sees it: only those who may list all keys hear that one is missing.
+    /// An object as its reader sees it: only those who may list all keys learn that one is missing.
     async fn read<T>(&self, req: &S3Request<T>, key: &str) -> S3Result<bytes::Bytes> {
         self.may(req, "s3:GetObject", key)?;
         match self.0.store.get(key, None).await {

@@ -1,4 +1,4 @@
-//! Connections of the double, and the faults that live on the wire.
+//! Connections of the double, and the faults that occur on them.
 
 use super::{Dialect, S3State, api, sts};
 use bytes::Bytes;
@@ -6,8 +6,13 @@ use futures::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::{body::Frame, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use s3s::{Body, HttpResponse, service::S3Service, service::S3ServiceBuilder};
-use std::{io, sync::Arc};
+use s3s::{
+    Body, HttpResponse,
+    dto::{Timestamp, TimestampFormat},
+    service::S3Service,
+    service::S3ServiceBuilder,
+};
+use std::{io, sync::Arc, time::SystemTime};
 use tokio::{net::TcpListener, task::JoinSet};
 
 /// Accepts until the task is aborted; its connections end with it.
@@ -26,7 +31,7 @@ pub(super) async fn serve(listener: TcpListener, state: Arc<S3State>) {
                 let _ = socket.set_nodelay(true); // only latency is lost without it
                 let (service, state) = (service.clone(), state.clone());
                 connections.spawn(async move {
-                    let handle = service_fn(move |req| handle(service.clone(), state.clone(), req));
+                    let handle = service_fn(move |req| handle_by_own_clock(service.clone(), state.clone(), req));
                     // An error here is an injected loss or a client that went away.
                     let _ = http1::Builder::new()
                         .timer(TokioTimer::new())
@@ -38,7 +43,32 @@ pub(super) async fn serve(listener: TcpListener, state: Arc<S3State>) {
     }
 }
 
-/// Answers one request as its fate says. An error closes the connection without an answer.
+/// Checks the time of a request's signature, and dates the reply, if the double has a clock of its own.
+async fn handle_by_own_clock(
+    service: S3Service,
+    state: Arc<S3State>,
+    req: http::Request<hyper::body::Incoming>,
+) -> Result<HttpResponse, io::Error> {
+    let Some(ahead) = state.clock_ahead() else { return handle(service, state, req).await };
+    #[allow(clippy::disallowed_methods)] // a store has a clock of its own
+    let time = |ahead, format| {
+        let mut text = Vec::new();
+        Timestamp::from(SystemTime::now() + ahead).format(format, &mut text).map(|()| text).map_err(io::Error::other)
+    };
+    let mut oldest = time(ahead / 2, TimestampFormat::DateTime)?;
+    oldest.retain(|byte| !b"-:".contains(byte));
+    let mut reply = if req.headers().get("x-amz-date").is_some_and(|signed| signed.as_bytes() < &oldest[..]) {
+        state.counters.add(&state.counters.refused, 1);
+        respond(req, 403, "RequestTimeTooSkewed").await?
+    } else {
+        handle(service, state, req).await?
+    };
+    let date = http::HeaderValue::from_bytes(&time(ahead, TimestampFormat::HttpDate)?).map_err(io::Error::other)?;
+    reply.headers_mut().insert(http::header::DATE, date);
+    Ok(reply)
+}
+
+/// Responds to one request as its fate says. An error closes the connection without a response.
 async fn handle(
     service: S3Service,
     state: Arc<S3State>,
@@ -56,17 +86,17 @@ async fn handle(
     }
     if fate.denied {
         c.add(&c.refused, 1);
-        return answer(req, 403, "AccessDenied").await;
+        return respond(req, 403, "AccessDenied").await;
     }
     if fate.slow_down {
         c.add(&c.slow_downs, 1);
-        return answer(req, 503, "SlowDown").await;
+        return respond(req, 503, "SlowDown").await;
     }
     let signature = req.headers().get(http::header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     if let Some(Dialect::Region(own)) = state.dialect()
         && !signature.is_some_and(|signature| signature.contains(&format!("/{own}/")))
     {
-        let mut moved = answer(req, 301, "PermanentRedirect").await?;
+        let mut moved = respond(req, 301, "PermanentRedirect").await?;
         moved.headers_mut().insert("x-amz-bucket-region", http::HeaderValue::from_static(own));
         return Ok(moved);
     }
@@ -79,13 +109,13 @@ async fn handle(
     };
     if let Some(code) = refusal {
         c.add(&c.refused, 1);
-        return answer(req, 400, code).await;
+        return respond(req, 400, code).await;
     }
     let is_get = req.method() == http::Method::GET;
     let deletes_many = req.method() == http::Method::POST && req.uri().query().is_some_and(|q| q.contains("delete"));
     if let Some(code) = fate.no_bulk_delete.filter(|_| deletes_many) {
         c.add(&c.refused, 1);
-        return answer(req, 400, code).await;
+        return respond(req, 400, code).await;
     }
     let reply = service.call(req.map(Body::from)).await.map_err(|e| io::Error::other(format!("{e:?}")))?;
     if fate.lost {
@@ -106,7 +136,11 @@ async fn handle(
 }
 
 /// An error document; the request's body is read first, as servers do that keep the connection.
-async fn answer(req: http::Request<hyper::body::Incoming>, status: u16, code: &str) -> Result<HttpResponse, io::Error> {
+async fn respond(
+    req: http::Request<hyper::body::Incoming>,
+    status: u16,
+    code: &str,
+) -> Result<HttpResponse, io::Error> {
     let _ = req.into_body().collect().await;
     let xml = format!(
         "<?xml version=\"1.0\" encoding=\"UTF-8\"?><Error><Code>{code}</Code><Message>injected</Message></Error>"

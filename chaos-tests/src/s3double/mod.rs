@@ -32,19 +32,19 @@ pub const SECRET_KEY: &str = "rootsecret";
 /// What may go wrong, switchable while it runs. Chances are per mille of requests.
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
-    /// Every answer takes up to this long.
+    /// Every response takes up to this long.
     pub latency_max: Duration,
     /// 503 SlowDown before any effect.
     pub slow_down: u32,
-    /// The request has its effect, then the connection is closed without an answer.
+    /// The request has its effect, then the connection is closed without a response.
     pub lost_replies: u32,
-    /// The body of an answer to GET ends early.
+    /// The body of a response to GET ends early.
     pub truncated: u32,
     /// DeleteObjects is refused with this code, as by servers that want a Content-MD5 or do not have this call.
     pub no_bulk_delete: Option<&'static str>,
     /// Objects with this in their key cannot be deleted (an object lock).
     pub locked: Option<&'static str>,
-    /// The body of an answer to GET goes on for ever.
+    /// The body of a response to GET goes on for ever.
     pub endless: bool,
     /// Everything is refused with 403 AccessDenied.
     pub denied: bool,
@@ -52,8 +52,12 @@ pub struct Faults {
     pub down: bool,
     /// AssumeRole is refused.
     pub no_sts: bool,
+    /// AssumeRole fails with this status.
+    pub sts_status: Option<::http::StatusCode>,
     /// Keys that AssumeRole gives end after this time, whatever was asked for. Real ones last for 15 minutes and more.
     pub keys_last: Option<Duration>,
+    /// Its clock is so far ahead, and it refuses requests that were signed more than half of that ago.
+    pub clock_ahead: Option<Duration>,
     /// How it differs from AWS.
     pub dialect: Option<Dialect>,
 }
@@ -61,9 +65,9 @@ pub struct Faults {
 /// What some stores do otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// A conditional put is answered 501, as by Backblaze B2 and Aliyun OSS.
+    /// A conditional put gets status 501, as from Backblaze B2 and Aliyun OSS.
     NoConditions,
-    /// The answer to a put names a version.
+    /// The response to a put names a version.
     Versioned,
     /// A listing begins with a truncated page without keys, as AWS and GCS may send it.
     EmptyPages,
@@ -92,7 +96,7 @@ pub struct S3Counters {
     pub lists: AtomicU64,
     /// 503s sent.
     pub slow_downs: AtomicU64,
-    /// Answers lost.
+    /// Replies lost.
     pub lost_replies: AtomicU64,
     /// Bodies cut.
     pub truncated: AtomicU64,
@@ -222,8 +226,14 @@ impl S3State {
     fn dialect(&self) -> Option<Dialect> {
         self.faults.lock().unwrap_or_else(|e| e.into_inner()).0.dialect
     }
+    fn clock_ahead(&self) -> Option<Duration> {
+        self.faults.lock().unwrap_or_else(|e| e.into_inner()).0.clock_ahead
+    }
     fn no_sts(&self) -> bool {
         self.faults.lock().unwrap_or_else(|e| e.into_inner()).0.no_sts
+    }
+    fn sts_status(&self) -> Option<::http::StatusCode> {
+        self.faults.lock().unwrap_or_else(|e| e.into_inner()).0.sts_status
     }
     fn keys_last(&self) -> Option<Duration> {
         self.faults.lock().unwrap_or_else(|e| e.into_inner()).0.keys_last

@@ -173,6 +173,9 @@ impl S3Route for Sts {
     }
 
     async fn call(&self, req: S3Request<Body>) -> S3Result<S3Response<Body>> {
+        if let Some(status) = self.0.sts_status() {
+            return Ok(refused(status, "Failure"));
+        }
         let user = req.credentials.as_ref().is_some_and(|c| c.access_key == ACCESS_KEY);
         if !user || req.service.as_deref() != Some("sts") || self.0.no_sts() {
             return Ok(refused(StatusCode::FORBIDDEN, "AccessDenied"));

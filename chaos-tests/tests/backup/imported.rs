@@ -35,8 +35,8 @@ fn external_bytes(stack: &Stack, file: &Path) -> Result<u64> {
     info["data"]["external_bytes"].as_u64().with_context(|| info.to_string())
 }
 
-/// Runs a command with a planted bug.
-fn planted(stack: &Stack, bug: &str, line: &str) -> Result<()> {
+/// Runs a command with an injected bug.
+fn injected(stack: &Stack, bug: &str, line: &str) -> Result<()> {
     let out = command(stack, line).env("FUSEFS_PLANT", bug).output()?;
     ensure!(out.status.success(), "{out:?}");
     Ok(())
@@ -83,7 +83,7 @@ fn a_source_is_only_read(kind: S3Kind) -> Result<()> {
     eventually(SOON, || Ok(stack.objects()?.is_empty())).context("objects are left")?;
     lake.reads()?;
     run(&stack, "volume create last --partitions 1")?;
-    planted(&stack, "writes-source", "import lake last --dry-run")?;
+    injected(&stack, "writes-source", "import lake last --dry-run")?;
     ensure!(lake.reads().is_err(), "the gate overlooks a write");
     run(&stack, "source remove lake").map(drop)
 }

@@ -193,8 +193,8 @@ fn a_removed_store_keeps_the_backups_of_deleted_volumes() -> Result<()> {
 #[test]
 fn a_cluster_whose_clock_is_ahead_does_not_take_the_store_of_a_living_one() -> Result<()> {
     let (old, clocks, disk) = (Stack::start(ONE)?, tempfile::tempdir()?, fusefs_chaos_tests::stack::scratch()?);
-    let planted = [(fusefs_local_cluster::system::PLANTED_CLOCKS, clocks.path().to_str().context("a path")?)];
-    let mut new = Stack::start_with(ONE, &planted)?;
+    let injected = [(fusefs_local_cluster::system::INJECTED_CLOCKS, clocks.path().to_str().context("a path")?)];
+    let mut new = Stack::start_with(ONE, &injected)?;
     // A second cluster has other keys, so it gets a copy of the points in its own bucket.
     let (dir, bucket) = (disk.path().display().to_string(), format!("{}/copy", url(&new)));
     for line in [&*format!("store add disk {dir}"), "volume create work --store disk", "snapshot create work one --now"]

@@ -2,6 +2,8 @@
 
 use super::*;
 use fusefs_chaos_tests::shell::sh;
+use rustix::fs::{Mode, OFlags, mkdirat, openat, renameat};
+use std::os::unix::fs::{FileExt, MetadataExt};
 
 const ODD: &str = r#"set -e; ln d0/f3 link; ln -s /etc/passwd outside; mkfifo pipe; mknod device c 300 70000
     echo x >"$(printf 'a\377\nb')"; mkdir $(printf %0200d 1); echo y >$(printf %0200d/%0200d 1 2)
@@ -110,7 +112,7 @@ fn a_resumed_export_compares_holes_and_counts_only_what_it_writes() -> Result<()
     says(&stack, 4, &export, "damaged: ./hurt")?;
     fs::rename(stack.tmp().join("aside"), &hurt)?;
     for name in ["early", "late"] {
-        std::os::unix::fs::FileExt::write_at(&File::options().write(true).open(out.join(name))?, b"x", 2 << 20)?;
+        FileExt::write_at(&File::options().write(true).open(out.join(name))?, b"x", 2 << 20)?;
     }
     sh(
         &out,
@@ -172,6 +174,101 @@ fn a_tar_stream_keeps_holes() -> Result<()> {
     let unpack = "mkdir gnu python; tar -C gnu -xpf all.tar; python3 -m tarfile -e all.tar python; diff -r gnu python";
     sh(stack.tmp(), "sh", &["-ec", unpack])?;
     ensure_tree(&stack.tmp().join("gnu"), &tree)
+}
+
+#[test]
+#[ignore = "full: writes 25,100 ranges"]
+fn a_tar_stream_keeps_the_holes_of_a_file_with_many_ranges() -> Result<()> {
+    const RANGES: u64 = 25_100;
+    let mut stack = Stack::start_with(ONE, NO_BACKUPS)?;
+    run(&stack, "volume create work")?;
+    stack.mount("work", &[])?;
+    let (file, archive) = (File::create(stack.at(0).join("image"))?, stack.tmp().join("all.tar"));
+    (0..RANGES).try_for_each(|n| file.write_all_at(&n.to_le_bytes(), n << 13))?;
+    file.sync_all()?;
+    run(&stack, "snapshot create work all --now")?;
+    ensure!(command(&stack, "backup export all -").stdout(File::create(&archive)?).status()?.success());
+    ensure!(archive.metadata()?.len() < RANGES * 1024, "the stream has {} bytes", archive.metadata()?.len());
+    sh(stack.tmp(), "sh", &["-ec", "mkdir gnu; tar -C gnu -xf all.tar"])?;
+    let (unpacked, mut found) = (File::open(stack.tmp().join("gnu/image"))?, [0; 8]);
+    for n in 0..RANGES {
+        unpacked.read_exact_at(&mut found, n << 13)?;
+        ensure!(found == n.to_le_bytes(), "range {n}");
+    }
+    Ok(())
+}
+
+/// More levels than one way up in `fsck` remembers.
+const DEPTH: usize = 4200;
+
+fn below(dir: &File, name: &str) -> Result<File> {
+    Ok(openat(dir, name, OFlags::RDONLY, Mode::empty())?.into())
+}
+
+/// A snapshot `all` with a chain of directories of this name. The oldest directory, `old`, was moved to its end.
+fn deep_tree(name: &str) -> Result<Stack> {
+    let mut stack = Stack::start_with(ONE, NO_BACKUPS)?;
+    run(&stack, "volume create work --partitions 1")?;
+    stack.mount("work", &[])?;
+    fs::create_dir(stack.at(0).join("old"))?;
+    write(&stack.at(0).join("old/file"), b"deep")?;
+    let root = File::open(stack.at(0))?;
+    let mut dir = root.try_clone()?;
+    for level in 0..DEPTH {
+        mkdirat(&dir, name, Mode::from_raw_mode(0o750))?;
+        if level % 500 == 0 {
+            rustix::fs::symlinkat("target", &dir, "link")?;
+        }
+        dir = below(&dir, name)?;
+    }
+    renameat(&root, "old", &dir, "old")?;
+    [&dir, &root].into_iter().try_for_each(File::sync_all)?;
+    run(&stack, "snapshot create work all --now")?;
+    Ok(stack)
+}
+
+#[test]
+#[ignore = "full: makes 4,200 nested directories"]
+fn fsck_passes_a_very_deep_tree() -> Result<()> {
+    says(&deep_tree("d")?, 0, "fsck work", "clean")
+}
+
+#[test]
+fn a_very_deep_tree_is_exported_with_little_memory_and_few_descriptors() -> Result<()> {
+    let name = "n".repeat(250);
+    let stack = deep_tree(&name)?;
+    // The whole paths of all levels would take 2 GB.
+    let measure = "import resource as r, subprocess, sys; r.setrlimit(r.RLIMIT_NOFILE, (256, 256)); \
+        subprocess.run(sys.argv[1:], check=True); print(r.getrusage(r.RUSAGE_CHILDREN).ru_maxrss >> 10)";
+    let (mut export, out) = (Command::new("python3"), stack.tmp().join("out"));
+    export.args(["-c", measure]).arg(stack.program()).args(["backup", "export", "all"]).arg(&out).envs(stack.env());
+    let ended = export.output()?;
+    let compared = (|| {
+        ensure!(ended.status.success(), "{:.2000}", String::from_utf8_lossy(&ended.stderr));
+        let mib: u64 = str::from_utf8(&ended.stdout)?.trim().parse()?;
+        ensure!(mib < 400, "the export took {mib} MiB");
+        let mut dir = File::open(&out)?;
+        for level in 0..DEPTH {
+            ensure!(rustix::fs::readlinkat(&dir, "link", Vec::new()).is_ok() == (level % 500 == 0), "level {level}");
+            dir = below(&dir, &name)?;
+            ensure!(dir.metadata()?.mode() & 0o777 == 0o750, "level {level}");
+        }
+        ensure!(std::io::read_to_string(below(&dir, "old/file")?)? == "deep");
+        Ok(())
+    })();
+    // The standard library would need a descriptor and a stack frame for each level.
+    sh(stack.tmp(), "rm", &["-rf", "out"]).and(compared)
+}
+
+#[test]
+fn fsck_names_the_file_of_a_truncated_object_without_reading_the_data() -> Result<()> {
+    let (stack, _gate, _) = filled(NO_BACKUPS)?;
+    let object = File::options().write(true).open(write_object(&stack, "hurt")?)?;
+    says(&stack, 0, "fsck work", "clean")?;
+    object.set_len(object.metadata()?.len() - 1)?;
+    let said = ends_with(&stack, 4, "fsck work")?;
+    ensure!(said.contains("  /hurt\n") && said.contains("cut"), "{said}");
+    Ok(())
 }
 
 #[test]

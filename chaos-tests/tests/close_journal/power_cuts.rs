@@ -25,6 +25,8 @@ const SIZES: [usize; 4] = [100, 9_000, 120_000, 400_000];
 const FILES: u64 = 24;
 /// One file in so many is also copied from an original, which is then removed.
 const COPY_EVERY: u64 = 3;
+/// After a reboot, a mount waits until its earlier session has been silent for a lease.
+const SHORT_LEASE: &[(&str, &str)] = &[("FUSEFS_LEASE_MS", "3000")];
 const SLOW_STORE: GateMode = GateMode::Late(Duration::from_millis(30));
 
 /// Which of the journal's pages that were written since an earlier moment have not reached the disk.
@@ -196,7 +198,7 @@ fn one_cut(all: &mut Remounts, name: &str, (loss, stalls): (Loss, bool), rng: &m
 fn cuts(count: usize) -> Result<()> {
     let seed = std::env::var("FUSEFS_POWER_SEED").map_or(Ok(1), |text| text.parse()).context("FUSEFS_POWER_SEED")?;
     println!("FUSEFS_POWER_SEED={seed}");
-    let (mut all, mut rng) = (Remounts::start(&["work"])?, Rng::new(seed, count as u64));
+    let (mut all, mut rng) = (Remounts::start_with(&["work"], SHORT_LEASE)?, Rng::new(seed, count as u64));
     all.stack.mount("work", &OPTIONS)?;
     for (number, loss) in (0..count).zip([Loss::None, Loss::All, Loss::Scattered, Loss::Tail].into_iter().cycle()) {
         let (name, stalls) = (format!("cut{number}"), number < 2 || rng.chance(50));
@@ -220,7 +222,7 @@ fn many_power_cuts_leave_prefixes() -> Result<()> {
 /// The journal has lost the records of a commit, so it takes its own write for another client's.
 #[test]
 fn a_journal_that_is_parked_after_a_power_cut_frees_its_locks() -> Result<()> {
-    let mut all = Remounts::start(&["work"])?;
+    let mut all = Remounts::start_with(&["work"], SHORT_LEASE)?;
     all.stack.mount("work", &OPTIONS)?;
     let (state, path) = (all.stack.state_dir(0), all.stack.at(0).join("file"));
     let lock = File::create(all.stack.at(0).join("lock"))?;

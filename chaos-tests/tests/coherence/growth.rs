@@ -38,7 +38,10 @@ fn zeroes(bytes: &[u8]) -> usize {
 }
 
 /// Runs `background` repeatedly in another thread until `foreground` has returned.
-fn beside(mut background: impl FnMut() -> Result<()> + Send, foreground: impl FnOnce() -> Result<()>) -> Result<()> {
+pub fn beside(
+    mut background: impl FnMut() -> Result<()> + Send,
+    foreground: impl FnOnce() -> Result<()>,
+) -> Result<()> {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let other = scope.spawn(|| -> Result<()> {

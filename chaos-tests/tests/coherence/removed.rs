@@ -1,4 +1,4 @@
-//! Directories that another mount has removed, and perhaps made again, while the kernel trusts their names.
+//! Directories that another mount has removed, and perhaps made again.
 
 use super::two_mounts;
 use anyhow::{Context, Result, ensure};
@@ -56,11 +56,7 @@ fn a_directory_that_was_made_again_never_lists_as_empty() -> Result<()> {
         fs::remove_dir_all(a.join(top))?;
         fs::create_dir_all(a.join(dir))?;
         fs::write(a.join(dir).join("new"), "")?;
-        let listed = match count(dir) {
-            Err(error) if error.raw_os_error() == Some(libc::ESTALE) => count(dir),
-            first => first,
-        };
-        assert_eq!(listed.context(top)?, 1, "{dir}");
+        assert_eq!(count(dir).context(top)?, 1, "{dir}");
     }
     Ok(())
 }
@@ -105,8 +101,6 @@ fn a_removed_directory_below_a_replaced_one_is_not_listed_as_empty() -> Result<(
         let listed = b.join(top).join("live/sub");
         ensure!(fs::read_dir(&listed)?.count() == 1);
         sh(&a.join(top), "sh", &["-ec", deploy])?;
-        let is_empty = fs::read_dir(&listed).is_ok_and(|mut entries| entries.next().is_none());
-        ensure!(!is_empty, "{top}: the listing must fail or have a name");
         ensure!(fs::read_dir(&listed)?.next().context(top)??.file_name() == "entry");
     }
     Ok(())
@@ -126,8 +120,7 @@ fn a_link_that_was_switched_leads_past_the_removed_release() -> Result<()> {
     symlink("v2", a.join("next"))?;
     fs::rename(a.join("next"), a.join("current"))?;
     fs::remove_dir_all(a.join("v1"))?;
-    let first = fs::read_dir(b.join("current"))?.next();
-    ensure!(first.is_some(), "the link never led to an empty directory, so the listing must fail or have a name");
+    ensure!(fs::read_dir(b.join("current"))?.next().context("it is empty")??.file_name() == "index");
     ensure!(fs::read(b.join("current/index"))? == b"second");
     Ok(())
 }

@@ -41,7 +41,7 @@ fn mount(stack: &mut Stack) -> Result<PathBuf> {
     Ok(stack.at(client).to_owned())
 }
 
-fn signal(pid: Option<u32>, signal: Signal) -> Result<()> {
+pub(super) fn signal(pid: Option<u32>, signal: Signal) -> Result<()> {
     send_signal(Pid::from_raw(pid.context("no such process")? as i32), signal)
 }
 

@@ -2,9 +2,14 @@
 
 use super::two_mounts;
 use crate::backup::start_far;
-use anyhow::{Result, ensure};
-use fusefs_chaos_tests::{replay::proxy::GateMode, shell::sh};
-use fusefs_local_cluster::Shape;
+use anyhow::{Result, anyhow, bail, ensure};
+use fusefs_chaos_tests::{
+    replay::{nemesis::pause, proxy::GateMode},
+    shell::sh,
+    stack::Stack,
+};
+use fusefs_local_cluster::{Shape, send_signal, system::INJECTED_CLOCKS};
+use nix::{sys::signal::Signal, unistd::Pid};
 use rustix::fs::{FallocateFlags, fallocate};
 use std::{
     fs::{self, File, Permissions},
@@ -24,6 +29,7 @@ fn a_truncation_cuts_earlier_writes_and_keeps_later_ones() -> Result<()> {
         let writer = File::options().write(true).open(a.join(&name))?;
         let truncator = File::options().write(true).open(b.join(&name))?;
         writer.write_all_at(b"before", 12)?;
+        pause(Duration::from_millis(300)); // within a round trip of the truncation, the write would be kept
         truncator.set_len(3)?;
         writer.sync_all()?;
         ensure!(fs::read(b.join(&name))? == b"old", "a write from before the truncation is back");
@@ -110,4 +116,40 @@ fn a_hole_is_punched_into_bytes_that_another_mount_has_just_appended() -> Result
     fallocate(&puncher, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 4, 2)?;
     ensure!(fs::read(b.join("f"))? == b"head\0\0il");
     Ok(())
+}
+
+/// The client is killed after the partition has executed its truncation, and before it has read the reply.
+/// Checks: SEMANTICS truncations.
+#[test]
+fn a_replay_does_not_undo_the_own_truncation_of_a_mount_whose_clock_is_ahead() -> Result<()> {
+    let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
+    stack.fusefs(&["volume", "create", "home", "--partitions", "1"])?;
+    let clocks = stack.tmp().display().to_string();
+    stack.mount_supervised("home", &["--no-protect"], &[(INJECTED_CLOCKS, &clocks)])?;
+    stack.mount_supervised("home", &["--no-protect"], &[])?;
+    let (a, b, metanode) = (stack.at(0), stack.at(1), &stack.servers.metanodes[0]);
+    // On a busy machine, the client may be stopped before it has sent the truncation.
+    for round in 1..=8 {
+        let (name, client) = (round.to_string(), stack.clients[0].client()?);
+        let (clock, client) = (stack.tmp().join(client.to_string()), Pid::from_raw(client as i32));
+        fs::write(&clock, "60000")?;
+        File::create(b.join(&name)).and_then(|mut file| file.write_all(b"old").and_then(|()| file.sync_all()))?;
+        let mut file = File::options().append(true).open(a.join(&name))?;
+        file.write_all(&[b'x'; 100])?;
+        metanode.signal(Signal::SIGSTOP)?;
+        let truncation = std::thread::spawn(move || file.set_len(0).and_then(|()| file.sync_all()));
+        pause(Duration::from_millis(100 * round));
+        send_signal(client, Signal::SIGSTOP)?;
+        metanode.signal(Signal::SIGCONT)?;
+        pause(Duration::from_millis(100 * round));
+        let is_executed = fs::read(b.join(&name))?.is_empty() && !truncation.is_finished();
+        send_signal(client, Signal::SIGKILL)?;
+        truncation.join().map_err(|_| anyhow!("the truncation panicked"))??;
+        let found = fs::read(b.join(&name))?;
+        ensure!(found.is_empty(), "{} truncated bytes are back", found.len());
+        if is_executed {
+            return Ok(());
+        }
+    }
+    bail!("no kill came between the truncation and its reply")
 }

@@ -1,4 +1,4 @@
-//! A frozen mount host keeps its locks while the node plugin lives; a frozen node loses them, and recovers.
+//! A frozen mount host keeps its locks while plugin or keeper lives; a frozen node loses them, and recovers.
 
 use super::on_runtime;
 use anyhow::{Context, Result, anyhow, ensure};
@@ -46,10 +46,13 @@ pub fn only_a_frozen_node_is_evicted_and_its_pods_get_their_mount_back() -> Resu
         let _unwritten = first.leaves_open("dirty", &"word".repeat(20_000))?;
         signal(&[all.supervisor, all.client], Signal::SIGSTOP)?;
         let is_spared = eventually(Duration::from_secs(45), takes_over).is_err();
+        signal(all.plugin.as_slice(), Signal::SIGSTOP)?;
+        let is_kept = eventually(Duration::from_secs(45), takes_over).is_err();
         signal(&all.pids(), Signal::SIGSTOP)?;
         let evicted = eventually(SOON, takes_over);
         signal(&all.pids(), Signal::SIGCONT)?;
         ensure!(is_spared, "the node plugin has not vouched");
+        ensure!(is_kept, "the keeper has not vouched");
         evicted?;
         let writes = || first.writes("file", "back").map(|()| true).map_err(|e| anyhow!(e));
         ensure!(eventually(Duration::from_secs(15), writes).is_err(), "a pod works without its lock");

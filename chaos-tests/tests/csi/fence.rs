@@ -95,8 +95,8 @@ fn one_row(rig: &Rig, i: usize, row: &Row) -> Result<()> {
     std::fs::create_dir_all(second.target.parent().context("a parent")?)?;
     let request = rig.publish_request(&second);
     let publish = async |c| NodeClient::new(c).node_publish_volume(request.clone()).await;
-    let answer = rig.caller.settled("NodePublish", &rig.nodes[0].plugin, publish)?.map(|_| ()).map_err(|s| s.code());
-    ensure!(answer == row.second_target, "a second target: {answer:?} instead of {:?}", row.second_target);
+    let reply = rig.caller.settled("NodePublish", &rig.nodes[0].plugin, publish)?.map(|_| ()).map_err(|s| s.code());
+    ensure!(reply == row.second_target, "a second target: {reply:?} instead of {:?}", row.second_target);
     rig.unpublish(&second)?; // also of what was refused
     rig.unpublish(&first)?;
     rig.unstage(&staged)?;

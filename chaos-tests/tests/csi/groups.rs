@@ -24,8 +24,8 @@ fn publish_for_group(rig: &Rig, first: &Published, group: u32) -> Result<Result<
         mount.volume_mount_group = group.to_string();
     }
     let publish = async |c| NodeClient::new(c).node_publish_volume(request.clone()).await;
-    let answer = rig.caller.settled("NodePublish", &rig.nodes[0].plugin, publish)?;
-    Ok(answer.map(|_| published).map_err(|status| status.code()))
+    let reply = rig.caller.settled("NodePublish", &rig.nodes[0].plugin, publish)?;
+    Ok(reply.map(|_| published).map_err(|status| status.code()))
 }
 
 pub fn a_pod_with_a_group_starts_after_one_without() -> Result<()> {

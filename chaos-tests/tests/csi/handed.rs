@@ -36,7 +36,7 @@ use std::{
 
 /// How long a recovery may take, without help.
 const LIMIT: Duration = Duration::from_secs(60);
-/// How long a mount host may take until it has a client, and a client until it has answered INIT.
+/// How long a mount host may take until it has a client, and a client until it has replied to INIT.
 const STARTED: Duration = Duration::from_secs(20);
 /// Mounts that are tried until a mount host dies at the moment that is meant.
 const TRIES: usize = 10;
@@ -197,8 +197,8 @@ fn parked(dirty: &mut Dirty<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The kernel's INIT is answered once. If a mount host dies after its client has answered, and before the keeper knows
-/// the answer, no successor can serve the mount. Applications have not used it yet, so the plugin, or its successor,
+/// The kernel's INIT gets one reply. If a mount host dies after its client has replied, and before the keeper knows
+/// the reply, no successor can serve the mount. Applications have not used it yet, so the plugin, or its successor,
 /// takes the mount away and makes a new one.
 /// Checks: SEMANTICS driver-kills.
 pub fn a_host_that_dies_before_it_serves_leaves_no_mount() -> Result<()> {
@@ -216,8 +216,7 @@ pub fn a_host_that_dies_before_it_serves_leaves_no_mount() -> Result<()> {
     })
 }
 
-/// Stages a volume whose first mount host dies early; returns whether it died before the keeper knew the answer to
-/// INIT.
+/// Stages a volume whose first mount host dies early; returns whether it died before the keeper knew the reply to INIT.
 fn one_early_death(rig: &Rig, i: usize, with_plugin: bool) -> Result<bool> {
     let volume = rig.create(&format!("early-{i}"), Mode::SingleNodeSingleWriter)?;
     let staged = rig.attach(&volume, 0)?;
@@ -240,8 +239,8 @@ fn one_early_death(rig: &Rig, i: usize, with_plugin: bool) -> Result<bool> {
     Ok(hit)
 }
 
-/// Stops the plugin as soon as the mount has a client, waits until the client has answered INIT, and kills client and
-/// mount host. Returns whether the keeper did not know the answer.
+/// Stops the plugin as soon as the mount has a client, waits until the client has replied to INIT, and kills client and
+/// mount host. Returns whether the keeper did not know the reply.
 fn dies_early(rig: &Rig, volume: &str, with_plugin: bool) -> Result<bool> {
     let node = &rig.nodes[0];
     let handed = node.handed.as_ref().context("mounts are handed over")?;

@@ -102,7 +102,7 @@ fn life(rig: &Rig, node: usize, i: u64) -> Result<()> {
 }
 
 /// 64 SIGKILLs over plugin, controller, keeper, supervisor and client, alone and in pairs, while four pods on two nodes
-/// work, other volumes come and go, and wires are cut.
+/// work, other volumes come and go, and network links are broken.
 /// Checks: SEMANTICS driver-kills.
 pub fn pods_notice_nothing_while_everything_is_killed() -> Result<()> {
     run(Runtime::Process, seed(501), kills(64), KINDS)
@@ -110,7 +110,7 @@ pub fn pods_notice_nothing_while_everything_is_killed() -> Result<()> {
 
 /// 40 SIGKILLs over plugin, controller, node keeper, mountd alone and with all mount hosts, supervisor and client: any
 /// two of plugin, keeper and mount host at once, while four pods on two nodes work, other volumes come and go, and
-/// wires are cut.
+/// network links are broken.
 /// Checks: PROTOCOL 47; SEMANTICS driver-kills.
 pub fn handed_over_pods_notice_nothing_while_everything_is_killed() -> Result<()> {
     run(Runtime::Mountd, seed(503), kills(40), KINDS_HANDED_OVER)
@@ -180,7 +180,7 @@ fn scenario(rig: &Rig, seed: u64, kills: u64, kinds: &[&str]) -> Result<()> {
     let missed: Vec<_> = kinds.iter().filter(|k| !killed.by_kind.contains_key(*k)).collect();
     ensure!(missed.is_empty(), "never killed: {missed:?}");
     ensure!(!rig.hands_over() || killed.along > 0, "no hosts were killed with their mountd");
-    answered_alone(rig)?;
+    used_write_behind(rig)?;
     // Compares through the other node's mount of the shared volume, then through new mounts of all volumes.
     let differences = verify_under(&rest[0].1.enter(), &rest[2].2, &rest[0].1.data.join("p2"), VERIFY)?;
     ensure!(differences.is_empty(), "seen from the other node: {differences:#?}");
@@ -198,13 +198,14 @@ fn with_delegations(rig: &Rig, name: &str) -> Result<Volume> {
     Ok(Volume { context, ..rig.create(name, Mode::SingleNodeMultiWriter)? })
 }
 
-/// Its clients have answered changes by themselves, and as their partitions did later.
-fn answered_alone(rig: &Rig) -> Result<()> {
+/// Checks that the rig's clients have acknowledged write-behind operations, with the replies that their partitions gave
+/// later.
+fn used_write_behind(rig: &Rig) -> Result<()> {
     let nodes = rig.stack.dir.metanode_addrs();
-    let answered = nodes.iter().map(|addr| metric(addr, "fusefs_answered_total")).sum::<Result<u64>>()?;
-    println!("{answered} changes were answered under delegations");
-    ensure!(answered > 0, "no client has answered a change by itself");
-    let wrong = rig.stack.answered_otherwise();
+    let write_behind = nodes.iter().map(|addr| metric(addr, "fusefs_answered_total")).sum::<Result<u64>>()?;
+    println!("{write_behind} changes were answered under delegations");
+    ensure!(write_behind > 0, "no client has answered a change by itself");
+    let wrong = rig.stack.differing_replies();
     ensure!(wrong.is_empty(), "{wrong:#?}");
     Ok(())
 }

@@ -145,3 +145,25 @@ pub fn every_step_of_every_call_may_be_the_last() -> Result<()> {
         Ok(())
     })
 }
+
+/// The call fails, the orchestrator repeats it, and the process goes on.
+pub fn a_panic_fails_only_its_call() -> Result<()> {
+    fn with_panic<T>(plugin: &Plugin, step: &str, call: impl FnOnce() -> Result<T>) -> Result<T> {
+        let starts = plugin.starts();
+        plugin.die_at(&format!("panic {step}"))?;
+        let done = call()?;
+        ensure!(!plugin.armed(), "{step} was not reached");
+        ensure!(plugin.starts() == starts, "a panic at {step} has ended the process");
+        Ok(done)
+    }
+    on(1, |rig| {
+        let create = || rig.create("vol", Mode::MultiNodeMultiWriter);
+        let volume = with_panic(&rig.controller, "controller.create.made", create)?;
+        let staged = rig.attach(&volume, 0)?;
+        with_panic(&rig.nodes[0].plugin, "node.stage.mounted", || rig.node_stage(&staged))?;
+        let published = rig.publish(&staged, "pod", false)?;
+        works(&rig.pod(&published, PodView::Parent)?, "file")?;
+        rig.unpublish(&published)?;
+        rig.node_unstage(&staged)
+    })
+}

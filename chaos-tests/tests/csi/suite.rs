@@ -25,6 +25,7 @@ use std::process::ExitCode;
 const TESTS: &[NamedTest] = named_tests! {
     smoke::pods_notice_nothing_while_each_part_of_the_driver_is_killed,
     smoke::the_plugin_mounts_and_binds_again_after_all_holders_are_killed,
+    #[ignore = "full: repeats a smoke test with 64 kills"]
     kills::pods_notice_nothing_while_everything_is_killed,
     #[ignore = "full: repeats a test with the other runtime"]
     kills::handed_over_pods_notice_nothing_while_everything_is_killed,
@@ -36,6 +37,7 @@ const TESTS: &[NamedTest] = named_tests! {
     handed::a_host_that_dies_before_it_serves_leaves_no_mount,
     #[ignore = "full: kills a plugin at every step of every call"]
     steps::every_step_of_every_call_may_be_the_last,
+    steps::a_panic_fails_only_its_call,
     journals::unpublishing_commits_closed_files_and_shared_claims_get_a_warning,
     journals::a_late_replay_spares_what_another_node_has_written_also_after_a_reboot,
     transfer::a_plugin_may_die_while_it_transfers_a_mount,

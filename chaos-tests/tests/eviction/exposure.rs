@@ -1,4 +1,4 @@
-//! On volumes without `--evict-after`, a dead machine holds little, and blocks only calls that need it.
+//! Until it is evicted, a dead machine holds little, and blocks only calls that need it.
 
 use super::*;
 
@@ -33,37 +33,4 @@ fn a_rename_that_waits_for_a_silent_mount_blocks_no_other_rename() -> Result<()>
     ensure!(!waiter.is_finished());
     MountedClient::signal(&frozen, Signal::SIGCONT)?;
     [waiter, other].into_iter().try_for_each(|rename| rename.join().ok().context("a panic")?)
-}
-
-#[test]
-#[ignore = "full: waits for a revocation"]
-fn the_wait_for_a_dead_delegate_ends_although_its_leader_keeps_restarting() -> Result<()> {
-    let (mut stack, _gate) = two_mounts(1, &[("FUSEFS_DELEGATION_TIMEOUT_MS", "25000")], ("", &[]))?;
-    delegate(&stack)?;
-    ensure!(stack.clients[0].kill());
-    let made = stack.at(1).join(SHARED).join("new");
-    let waiter = thread::spawn(|| fs::create_dir(made));
-    for restarts in 0..5 {
-        if eventually(Duration::from_secs(17), || Ok(waiter.is_finished())).is_ok() {
-            ensure!(restarts > 0, "the dead mount held nothing");
-            return Ok(waiter.join().ok().context("a panic")??);
-        }
-        ensure!(stack.servers.metanodes[0].kill());
-        stack.servers.metanodes[0].start()?;
-    }
-    anyhow::bail!("each leader counts anew")
-}
-
-#[test]
-#[ignore = "full: waits for a revocation"]
-fn the_files_that_are_made_after_a_revocation_are_freed() -> Result<()> {
-    let (mut stack, _gate) = two_mounts(1, &[("FUSEFS_DELEGATION_TIMEOUT_MS", "10000")], ("", &[]))?;
-    delegate(&stack)?;
-    ensure!(stack.clients[0].kill());
-    let file = stack.at(1).join(SHARED).join("large");
-    fs::write(&file, vec![1; 1 << 20])?;
-    let used = || json(&stack, "volume show home")?["usage"]["bytes"].as_u64().context("no usage");
-    eventually(SOON, || Ok(total(&stack, "fusefs_delegations_revoked_total")? == 1 && used()? >= 1 << 20))?;
-    fs::remove_file(file)?;
-    eventually(SOON / 2, || Ok(used()? < 1 << 20)).context("the dead mount pins it")
 }

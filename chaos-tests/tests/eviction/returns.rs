@@ -34,6 +34,27 @@ fn stays_out(stack: &Stack) -> Result<()> {
     Ok(())
 }
 
+/// Checks: SEMANTICS suspended-machines.
+#[test]
+fn a_lookup_that_fails_with_the_session_leaves_the_mounts_below_it() -> Result<()> {
+    let (stack, _gate) = two_mounts(1, SHORT_SESSIONS, ("", &["--attr-validity", "600000", "--exact-names"]))?;
+    let below = stack.at(0).join("a/secret");
+    fs::create_dir(&below)?;
+    sh(stack.at(0), "mount", &["-t", "tmpfs", "tmpfs", "a/secret"])?;
+    fs::write(below.join("key"), "local")?;
+    let frozen = stack.clients[0].serving()?;
+    fs::metadata(&below)?;
+    MountedClient::signal(&frozen, Signal::SIGSTOP)?;
+    // With these options, its first request is a lookup.
+    let path = below.join("key");
+    let waiting = std::thread::spawn(move || fs::read(path));
+    eventually(SOON, || Ok(sessions(&stack)? == 1))?;
+    MountedClient::signal(&frozen, Signal::SIGCONT)?;
+    recovers(&stack)?;
+    ensure!(waiting.join().is_ok() && fs::read(below.join("key"))? == b"local");
+    Ok(())
+}
+
 /// Checks: PROTOCOL 98; SEMANTICS suspended-machines.
 #[test]
 fn old_descriptors_and_mappings_fail_and_unwritten_data_is_parked() -> Result<()> {

@@ -26,7 +26,7 @@ const SAMPLE: usize = 300_000;
 /// the bytes that the store sent.
 fn fetched(stack: &mut Stack, gate: &TcpGate, names: impl Iterator<Item = String>, len: usize) -> Result<usize> {
     let mount = stack.mount_supervised("work", &[], &[])?;
-    let before = gate.answered_bytes();
+    let before = gate.replied_bytes();
     for name in names {
         let file = File::open(stack.at(mount).join(&name))?;
         let (buffer, mut bytes) = (file.metadata()?.blksize() as usize, vec![0; len]);
@@ -38,7 +38,7 @@ fn fetched(stack: &mut Stack, gate: &TcpGate, names: impl Iterator<Item = String
         Ok(eventually(Duration::from_secs(1), || Ok(gate.data_requests() != so_far)).is_err())
     })?;
     stack.clients[mount].stop()?;
-    Ok((gate.answered_bytes() - before) as usize)
+    Ok((gate.replied_bytes() - before) as usize)
 }
 
 fn content(name: &str, len: usize) -> Vec<u8> {

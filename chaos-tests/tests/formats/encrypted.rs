@@ -1,6 +1,6 @@
-//! Release c150cddf: its encrypted store, its imported files, and its mounts against the current servers.
+//! The encrypted stores and imported files of releases.
 
-use super::{ENCRYPTED, PLACE, archive, fusefs, points::upgrade_under_a_mount, read};
+use super::{ENCRYPTED, PLACE, archive, fusefs, read};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::versitygw;
 use fusefs_local_cluster::{Child, ClusterDir};
@@ -47,10 +47,4 @@ pub(super) fn check_features(dir: &ClusterDir, program: &Path) -> Result<()> {
 #[test]
 fn the_encrypted_store_and_imported_files_of_a_release_are_read() -> Result<()> {
     read(&archive(ENCRYPTED))
-}
-
-#[test]
-#[ignore = "full: builds release c150cddf"]
-fn a_mount_of_the_last_release_keeps_working_while_its_servers_are_upgraded() -> Result<()> {
-    upgrade_under_a_mount("c150cddf", ENCRYPTED, |dir, program, _| check_features(dir, program))
 }

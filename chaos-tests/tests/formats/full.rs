@@ -1,6 +1,6 @@
-//! The cluster of a release is filled at that release's feature levels, and gets room from a metanode that joins.
+//! The cluster of a release is filled, and gets room from a metanode that joins.
 
-use super::{PLACE, RELEASED, Unpacked, compare, fusefs, mount};
+use super::{PLACE, Unpacked, WITH_FEATURES, compare, fusefs, mount};
 use crate::growth::{MEMORY, new_metanode, peak_memory, target};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::stack::{MountedClient, eventually, program};
@@ -56,7 +56,7 @@ fn start(dir: &ClusterDir, program: &Path, level_after_ms: u64) -> Result<Proces
     Ok(servers)
 }
 
-/// The cluster of the last release's archive, with one mount, after ENOSPC.
+/// The cluster of a release's archive, with one mount, after ENOSPC.
 struct FullVolume {
     client: MountedClient,
     servers: ProcessCluster,
@@ -68,7 +68,8 @@ struct FullVolume {
 impl FullVolume {
     /// `program` runs the servers and the mount.
     fn filled_by(program: &Path) -> Result<FullVolume> {
-        let _unpacked = Unpacked::new(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(RELEASED))?;
+        let _unpacked =
+            Unpacked::new(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(WITH_FEATURES))?;
         let dir = ClusterDir::open(&Path::new(PLACE).join("cluster"), Shape { masters: 1, metanodes: 1 })?;
         let servers = start(&dir, program, 3_600_000)?;
         Journal::open(places::open(&Path::new(PLACE).join("state"))?)?.begin_incarnation(1)?;
@@ -124,17 +125,6 @@ impl FullVolume {
 #[ignore = "full: opens a large fixture"]
 fn a_full_metanode_restarts_within_its_memory_and_its_volume_grows() -> Result<()> {
     let mut volume = FullVolume::filled_by(&program()?)?;
-    let early = fusefs(&volume.dir, &program()?, "snapshot create dev early").err().context("the levels have risen")?;
-    ensure!(format!("{early:#}").contains("have run this version for"), "{early:#}");
     ensure!(volume.servers.kill_all() == 2, "a server has died");
-    volume.grows_after_an_upgrade()
-}
-
-#[test]
-#[ignore = "full: builds an earlier release"]
-fn a_mount_of_the_last_release_works_on_when_its_full_volume_grows() -> Result<()> {
-    let tools = std::env::var_os("FUSEFS_TOOLS").context("FUSEFS_TOOLS is not set; run: scripts/test --full")?;
-    let mut volume = FullVolume::filled_by(&Path::new(&tools).join("bin/fusefs-12efeeca"))?;
-    volume.servers.stop();
     volume.grows_after_an_upgrade()
 }

@@ -1,13 +1,13 @@
-//! Release 9895f1cd: its restore points, spilled files and staged data, and its mounts against the current servers.
+//! Restore points, spilled files and staged data of releases, and the last release's mount against the current servers.
 
 use super::{
-    PLACE, SOON, Unpacked, WITH_POINTS, archive, compare, compare_files, fusefs, mount, mount_with, noted, read,
-    servers_of,
+    LATEST, PLACE, SOON, Unpacked, WITH_POINTS, archive, compare, compare_files, encrypted::check_features, fusefs,
+    mount, mount_with, noted, read, servers_of,
 };
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     shell::sh,
-    stack::{eventually, program},
+    stack::{eventually, last_release, program},
     tree::{Manifest, differences, manifest},
 };
 use fusefs_data_path::journal::Journal;
@@ -53,27 +53,16 @@ pub(super) fn compare_family(dir: &ClusterDir, program: &Path, round: &str) -> R
 }
 
 #[test]
-#[ignore = "full: opens a large fixture"]
 fn restore_points_spilled_files_and_staged_data_of_a_release_are_read() -> Result<()> {
     read(&archive(WITH_POINTS))
 }
 
+/// Runs the last release on its archive, and replaces the servers while its mount has a file open.
 #[test]
-#[ignore = "full: builds an earlier release"]
-fn a_mount_of_a_release_works_on_and_its_upgraded_cluster_keeps_the_past() -> Result<()> {
-    upgrade_under_a_mount("9895f1cd", WITH_POINTS, keeps_the_past)
-}
-
-/// Runs a release on its archive, and replaces the servers while its mount has a file open. `afterwards` gets the
-/// cluster, the current program and the mount point.
-pub(super) fn upgrade_under_a_mount(
-    release: &str,
-    fixture: &str,
-    afterwards: impl FnOnce(&ClusterDir, &Path, &Path) -> Result<()>,
-) -> Result<()> {
-    let tools = std::env::var_os("FUSEFS_TOOLS").context("FUSEFS_TOOLS is not set; run: scripts/test --full")?;
-    let (old, new) = (Path::new(&tools).join(format!("bin/fusefs-{release}")), program()?);
-    let _unpacked = Unpacked::new(&archive(fixture))?;
+#[ignore = "full: waits for a volume's retention"]
+fn a_mount_of_the_last_release_works_on_and_its_upgraded_cluster_keeps_the_past() -> Result<()> {
+    let (old, new) = (last_release()?, program()?);
+    let _unpacked = Unpacked::new(&archive(LATEST))?;
     let dir = ClusterDir::open(&Path::new(PLACE).join("cluster"), Shape { masters: 1, metanodes: 1 })?;
     let mut servers = servers_of(&dir, &old, &[])?;
     servers.start()?;
@@ -98,7 +87,8 @@ pub(super) fn upgrade_under_a_mount(
     compare(&client.mountpoint)?;
     ensure!(fs::read_to_string(at.join("open"))? == "old servers, new servers");
     compare_files("work.manifest", &files_of(&dir, &old, "work")?)?;
-    afterwards(&dir, &new, &client.mountpoint)?;
+    check_features(&dir, &new)?;
+    keeps_the_past(&dir, &new, &client.mountpoint)?;
     client.stop()
 }
 

@@ -1,4 +1,4 @@
-//! Many claims at once, on nodes that have little memory. Each pod runs, or waits for a reason that Kubernetes tells.
+//! Many claims at once, on nodes that have little memory. Each pod runs, or waits for a reason that Kubernetes reports.
 
 use super::{
     full::WRITE,

@@ -1,4 +1,4 @@
-//! A foreign pod that knows the masters' address, but has no token, gets nothing. With the token it gets answers.
+//! A foreign pod that knows the masters' address, but has no token, gets nothing. With the token it is served.
 
 use super::suite::PATIENCE;
 use anyhow::{Context, Result, ensure};
@@ -8,7 +8,7 @@ use fusefs_chaos_tests::kube::{
 };
 use serde_json::{Value, json};
 
-/// The masters' answer to a request without a token.
+/// The masters' reply to a request without a token.
 const REFUSED: &str = "no valid cluster token";
 const POD: &str = "foreign";
 const KEY: &str = "foreign-key";

@@ -133,7 +133,7 @@ fn kinds(r: &mut Run<'_>) -> Result<String> {
     let apps = [&sub, &own];
     sub.works(PATIENCE)?;
     own.works(PATIENCE)?;
-    r.kill(&c.nodes[1], &[NodePart::Worker], &apps)?;
+    r.kill(&c.nodes[1], &[NodePart::Client], &apps)?;
     for app in apps {
         gone(c, "pod", &app.name)?;
     }

@@ -22,7 +22,7 @@ pub fn run<'a>(run: &mut Run<'a>, a: &App<'a>, b: &App<'a>) -> Result<()> {
 
 fn heavy(r: &mut Run<'_>, node: &str, mib: u64, files: u64) -> Result<String> {
     let c = r.cluster;
-    let parts = [NodePart::Supervisor, NodePart::Worker];
+    let parts = [NodePart::Supervisor, NodePart::Client];
     let others = r.agent.processes(node, &parts)?;
     // Room for the file, and for what is written while older objects are not deleted yet.
     let size = format!("{}Mi", mib * 2 + 1024);

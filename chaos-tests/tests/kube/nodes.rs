@@ -52,7 +52,7 @@ pub fn run<'a>(run: &mut Run<'a>, release: &Release<'a>, a: &App<'a>, b: &App<'a
     Ok(())
 }
 
-/// Waits until the node is registered and its kubelet and agent answer.
+/// Waits until the node is registered and its kubelet and agent respond.
 fn back(r: &mut Run<'_>, node: &str) -> Result<()> {
     until(&format!("return of {node}"), PATIENCE * 2, || ready(r.cluster, node))?;
     until(&format!("agent of {node}"), PATIENCE * 2, || {

@@ -55,7 +55,7 @@ fn change(r: &mut Run<'_>, release: &mut Release<'_>, node: &str) -> Result<Stri
     s3_admin(c, &["delete-user", "--access", USERS[0]])?;
 
     // The next client shows and checks everything anew.
-    let worker = [NodePart::Worker];
+    let worker = [NodePart::Client];
     let killed = r.agent.kill(node, &worker)?;
     r.agent.back(node, &worker, &killed, PATIENCE)?;
     blocks.progress(&mark, 10, PATIENCE).with_context(|| blocks.trouble(&mark))?;

@@ -33,7 +33,7 @@ pub fn start<'a>(run: &mut Run<'a>) -> Result<(App<'a>, App<'a>)> {
 /// Each kill once, on the node of the second pod.
 pub fn kills<'a>(run: &mut Run<'a>, a: &App<'a>, b: &App<'a>) -> Result<()> {
     let apps = [a, b];
-    for parts in [[NodePart::Plugin], [NodePart::Keeper], [NodePart::Worker], [NodePart::Supervisor]] {
+    for parts in [[NodePart::Plugin], [NodePart::Keeper], [NodePart::Client], [NodePart::Supervisor]] {
         run.kill(&b.node, &parts, &apps)?;
     }
     if run.cluster.settings.runtime == "pod" {

@@ -120,9 +120,9 @@ impl<'a> Run<'a> {
     /// The parts that hold mounts on a node.
     pub fn holders(&self) -> Vec<NodePart> {
         if self.cluster.settings.runtime == "pod" {
-            vec![NodePart::Plugin, NodePart::Keeper, NodePart::Supervisor, NodePart::Worker]
+            vec![NodePart::Plugin, NodePart::Keeper, NodePart::Supervisor, NodePart::Client]
         } else {
-            vec![NodePart::Plugin, NodePart::Keeper, NodePart::Mountd, NodePart::Supervisor, NodePart::Worker]
+            vec![NodePart::Plugin, NodePart::Keeper, NodePart::Mountd, NodePart::Supervisor, NodePart::Client]
         }
     }
 
@@ -313,7 +313,7 @@ impl<'a> Run<'a> {
         all.extend(pods.iter().map(|p| format!("fuse pod {}", name(p))));
         for node in &self.cluster.nodes {
             all.extend(self.agent.mounts(node)?.iter().map(|m| format!("{node}: mount {m}")));
-            for part in [NodePart::Supervisor, NodePart::Worker] {
+            for part in [NodePart::Supervisor, NodePart::Client] {
                 let running = self.agent.processes(node, &[part])?;
                 all.extend(running.iter().map(|_| format!("{node}: process of a {}", part.describe())));
             }

@@ -154,7 +154,7 @@ fn limited(stack: &Stack, group: Option<&Limited>) -> Result<u32> {
         found = complete(stack, None)?;
         [found.keeper, found.supervisor].into_iter().flatten().try_for_each(|pid| group.take(pid))?;
         kill(Pid::from_raw(found.client.context("no client")? as i32), Signal::SIGKILL)?;
-        fs::metadata(stack.at(0))?; // the next client answers
+        fs::metadata(stack.at(0))?; // the next client replies
     }
     complete(stack, found.client.filter(|_| group.is_some()))?.client.context("no client")
 }

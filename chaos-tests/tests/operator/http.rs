@@ -42,6 +42,10 @@ fn unknown_routes_give_404_and_known_ones_take_effect() -> Result<()> {
         ask(&format!("GET /v1/{list}?volume=home"), 200)?;
         ask(&format!("GET /v1/{list}?volume=hmoe"), 404)?;
     }
+    run(&stack, "volume create small --partitions 1 --capacity 1GiB --inodes 1000")?;
+    ensure!(ask(r#"POST /v1/volumes/small/expand {"capacity": 2000000000}"#, 200)?["inodes"] == 1000);
+    ensure!(ask(r#"POST /v1/volumes/small/expand {"capacity": 2000000000, "inodes": 0}"#, 200)?["inodes"] == 0);
+    ask("POST /v1/volumes/home/replicas", 400)?;
     ask("POST /v1/volumes/home/trash {}", 400)?;
     ask(r#"POST /v1/volumes/home/evict-after {"seconds": 3}"#, 400)?;
     ask(r#"POST /v1/volumes/home/trash {"seconds": 18000}"#, 204)?;

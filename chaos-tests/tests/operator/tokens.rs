@@ -38,19 +38,24 @@ fn a_mount_outlives_its_token_and_says_so() -> Result<()> {
         soon_says(&stack, command, "token farm expires in 12 days")?;
         soon_says(&stack, command, "its access token expires in 12 days")?;
     }
-    run(&stack, &format!("token revoke {id}"))?;
-    for cause in ["was revoked", "expired"] {
+    // The session keeps its token when the file gets one that the masters refuse.
+    let [revoked, expired] = ["90d", "1s"]
+        .map(|life| json(&stack, &format!("token create bad --role volume --volume home --expires {life}")));
+    let (revoked, expired) = (revoked?, expired?);
+    run(&stack, &format!("token revoke {}", revoked["token"].as_str().context("no ID")?))?;
+    for (cause, made) in [("was revoked", revoked), ("expired", expired)] {
+        replace(&file, made["secret"].as_str().context("no secret")?)?;
         soon_says(&stack, "status", &format!("needs a new token file: this access token {cause}"))?;
         let before = stack.clients[0].client()?;
         fails_with(&stack, &upgrade, &format!("home.token: this access token {cause}"))?;
         ensure!(stack.clients[0].client()? == before, "the upgrade has touched the mount");
         survives_a_kill(&stack, &cause.replace(' ', "-"))?;
-        renew(&stack, "1s")?;
     }
     fs::remove_file(&file)?;
     survives_a_kill(&stack, "deleted")?;
     renew(&stack, "90d")?;
     run(&stack, &upgrade)?;
+    run(&stack, &format!("token revoke {id}"))?;
     eventually(SOON, || Ok(!run(&stack, "status")?.contains("token")))
 }
 

@@ -51,7 +51,7 @@ impl SharedVolume {
         Ok((total(&self.stack, READS)? - before) as f64 / FILES as f64)
     }
 
-    /// Scans until narrow leases answer nearly all calls. Returns the RPCs for each file of the last scan.
+    /// Scans until nearly all calls are served under narrow leases. Returns the RPCs for each file of the last scan.
     fn scan_under_narrow_leases(&self, most: f64) -> Result<f64> {
         let mut rpcs = f64::MAX;
         let is_cheap = eventually(SOON, || {

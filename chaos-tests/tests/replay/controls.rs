@@ -16,7 +16,7 @@ use std::time::Duration;
 /// Hang limit of a control that is not about hangs.
 const LONG: Duration = Duration::from_secs(60);
 
-/// Kills clients under load with a planted bug; returns the workload's report.
+/// Kills clients under load with an injected bug; returns the workload's report.
 fn with_bug(wish: &Wish<'_>, seed: u64, kills: u64, only: &[&str], hang: Duration) -> Result<WorkReport> {
     println!("seed {seed}");
     let world = World::start(wish)?;
@@ -43,7 +43,7 @@ fn with_bug(wish: &Wish<'_>, seed: u64, kills: u64, only: &[&str], hang: Duratio
     Ok(report)
 }
 
-/// Without stored replies, operations that were executed, but not answered, are executed again: EEXIST, ENOENT.
+/// Without stored replies, operations that were executed, but got no reply, are executed again: EEXIST, ENOENT.
 pub fn without_dedupe_applications_see_errors() -> Result<()> {
     let wish = Wish { servers: &[("FUSEFS_PLANT", "no-dedupe")], options: &["--no-delegations"], ..Wish::default() };
     let report = with_bug(&wish, seed(301), 30, &["create", "dirs", "links"], LONG)?;
@@ -51,7 +51,7 @@ pub fn without_dedupe_applications_see_errors() -> Result<()> {
     Ok(())
 }
 
-/// Without RESEND, requests that a dead client had read are never answered. With it, the same kills are no hangs.
+/// Without RESEND, requests that a dead client had read never get a reply. With it, the same kills cause no hangs.
 pub fn without_resend_applications_hang() -> Result<()> {
     // No locks: a wait for a lock is no hang.
     const JOBS: &[&str] = &["create", "dirs", "random", "truncate", "times", "direct"];

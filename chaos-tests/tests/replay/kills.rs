@@ -1,4 +1,4 @@
-//! Kills processes of the mount. Nothing else goes wrong, except that `under_load` cuts wires, too.
+//! Kills processes of the mount. Nothing else goes wrong, except that `under_load` breaks network links, too.
 
 use super::{
     seed,
@@ -23,7 +23,7 @@ fn kills() -> u64 {
     std::env::var("FUSEFS_REPLAY_KILLS").ok().and_then(|v| v.parse().ok()).unwrap_or(100)
 }
 
-/// `n` kills of `roles` in turn under the whole workload, while wires are cut.
+/// `n` kills of `roles` in turn under the whole workload, while links are broken.
 fn under_load(wish: &Wish<'_>, seed: u64, n: u64, roles: &[Role], expect: Expect, control: bool) -> Result<()> {
     println!("seed {seed}");
     let mut world = World::start(wish)?;
@@ -43,7 +43,7 @@ fn under_load(wish: &Wish<'_>, seed: u64, n: u64, roles: &[Role], expect: Expect
 /// Checks: PROTOCOL 44; SEMANTICS journaled-writes, client-kills.
 pub fn a_hundred_kills_are_pauses_when_the_kernel_resends() -> Result<()> {
     // Under delegations few requests have a stored reply; the next test has them.
-    let expect = Expect { repeated: false, answered: true, ..Expect::RESEND };
+    let expect = Expect { repeated: false, write_behind: true, ..Expect::RESEND };
     under_load(&Wish::default(), seed(101), kills(), &[Role::Client], expect, true)
 }
 
@@ -70,18 +70,25 @@ pub fn keeper_and_client_may_be_killed_in_turn() -> Result<()> {
     under_load(&Wish { options: &["--no-delegations"], ..Wish::default() }, seed(105), 40, &roles, expect, false)
 }
 
-/// The mount answers changes in new directories by itself, and its client dies with some of which no partition has
-/// heard.
+/// The mount acknowledges changes in new directories locally, and its client dies with some of these write-behind
+/// operations before any partition has received them.
 /// Checks: PROTOCOL 60; SEMANTICS metadata-changes.
 pub fn a_client_that_answers_for_partitions_may_be_killed() -> Result<()> {
-    under_load(&Wish::default(), seed(111), 12, &[Role::Client], Expect { answered: true, ..Expect::NOTHING }, false)
+    under_load(
+        &Wish::default(),
+        seed(111),
+        12,
+        &[Role::Client],
+        Expect { write_behind: true, ..Expect::NOTHING },
+        false,
+    )
 }
 
 /// Files are closed before the cluster has them.
 /// Checks: SEMANTICS deferred-close.
 pub fn a_client_whose_closes_do_not_wait_may_be_killed() -> Result<()> {
     let wish = Wish { options: &["--close", "journal"], ..Wish::default() };
-    under_load(&wish, seed(112), 12, &[Role::Client], Expect { answered: true, ..Expect::NOTHING }, false)
+    under_load(&wish, seed(112), 12, &[Role::Client], Expect { write_behind: true, ..Expect::NOTHING }, false)
 }
 
 /// The client dies at each named step of its start (`fusefs_fuse_client::client::STEPS`), several times in a row.

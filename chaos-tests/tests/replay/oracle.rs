@@ -4,8 +4,8 @@ use super::seed;
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     replay::{
+        inject::{Injection, PLANTS},
         plan::WorkPlan,
-        plant::{PLANTS, Plant},
         record::WorkReport,
         worker::{Workload, verify},
     },
@@ -54,8 +54,8 @@ pub fn the_workload_is_clean_in_memory() -> Result<()> {
 }
 
 /// Steps that give each corruption several chances.
-fn steps(plant: Plant) -> u64 {
-    match plant.job() {
+fn steps(inject: Injection) -> u64 {
+    match inject.job() {
         "flock" | "fcntl" => 400,
         "direct" => 30,
         _ => 100,
@@ -64,12 +64,12 @@ fn steps(plant: Plant) -> u64 {
 
 /// A lock that excludes nothing shows only if two jobs meet in it, and a busy machine may run them one after the other.
 /// So these have several runs.
-fn run_with(plant: Plant, base: &Path) -> Result<WorkReport> {
-    let mut runs_left = if matches!(plant.job(), "flock" | "fcntl") { 10 } else { 1 };
+fn run_with(inject: Injection, base: &Path) -> Result<WorkReport> {
+    let mut runs_left = if matches!(inject.job(), "flock" | "fcntl") { 10 } else { 1 };
     loop {
         runs_left -= 1;
-        let mut plan = plan(&base.join(format!("{}-{runs_left}", plant.name())), seed(2))?;
-        (plan.plant, plan.steps, plan.only) = (Some(plant), Some(steps(plant)), vec![plant.job().into()]);
+        let mut plan = plan(&base.join(format!("{}-{runs_left}", inject.name())), seed(2))?;
+        (plan.inject, plan.steps, plan.only) = (Some(inject), Some(steps(inject)), vec![inject.job().into()]);
         let report = Workload::start(&plan)?.join()?;
         if report.bad() > 0 || runs_left == 0 {
             return Ok(report);
@@ -77,16 +77,16 @@ fn run_with(plant: Plant, base: &Path) -> Result<WorkReport> {
     }
 }
 
-pub fn every_planted_corruption_is_caught() -> Result<()> {
+pub fn every_injected_corruption_is_caught() -> Result<()> {
     let base = scratch()?;
-    for plant in PLANTS {
-        let report = run_with(*plant, base.path())?;
+    for inject in PLANTS {
+        let report = run_with(*inject, base.path())?;
         let first = report.problems.first();
-        ensure!(report.bad() > 0, "{} was not caught in {:?}", plant.name(), report.steps);
+        ensure!(report.bad() > 0, "{} was not caught in {:?}", inject.name(), report.steps);
         if let Some(p) = first {
             println!(
                 "{:<20} {:>3} problems; first in step {} of {}: {} {}",
-                plant.name(),
+                inject.name(),
                 report.bad(),
                 p.step,
                 p.job,

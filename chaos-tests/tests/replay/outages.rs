@@ -73,7 +73,7 @@ fn leaders_die(default_seed: u64, deaths: u32, options: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// The store answers 503 for ten seconds, and clients are killed meanwhile.
+/// The store responds with 503 for ten seconds, and clients are killed meanwhile.
 /// Checks: SEMANTICS store-outages.
 pub fn ten_seconds_without_the_store_are_a_pause() -> Result<()> {
     without_the_store(202, Duration::from_secs(10), &[])
@@ -228,7 +228,7 @@ pub fn blocked_applications_can_be_killed() -> Result<()> {
     Ok(())
 }
 
-/// The masters fence the session of a mount: it answers ESTALE, also after its client was killed, and can be unmounted.
+/// The masters fence the session of a mount: it returns ESTALE, also after its client was killed, and can be unmounted.
 /// Checks: SEMANTICS unmounting.
 pub fn a_fenced_mount_answers_estale_and_unmounts() -> Result<()> {
     let mut world = World::start(&Wish { servers: &[("FUSEFS_LEASE_MS", "3000")], ..Wish::default() })?;

@@ -8,6 +8,7 @@ mod outages;
 mod remounts;
 mod secrets;
 mod shared;
+mod upgrade;
 mod world;
 
 use fusefs_chaos_tests::{
@@ -19,7 +20,7 @@ use std::process::ExitCode;
 const TESTS: &[NamedTest] = named_tests! {
     oracle::the_workload_is_clean_on_a_local_disk,
     oracle::the_workload_is_clean_in_memory,
-    oracle::every_planted_corruption_is_caught,
+    oracle::every_injected_corruption_is_caught,
     oracle::every_change_of_the_tree_is_caught,
     oracle::the_workload_is_clean_on_a_quiet_mount,
     kills::a_hundred_kills_are_pauses_when_the_kernel_resends,
@@ -41,6 +42,9 @@ const TESTS: &[NamedTest] = named_tests! {
     #[ignore = "full: repeats the kills for another process or namespace"]
     kills::an_application_in_a_private_mount_namespace_notices_nothing,
     kills::nothing_is_left_of_killed_processes,
+    upgrade::a_rolling_upgrade_and_its_rollback_fail_no_call,
+    #[ignore = "full: repeats the upgrade from a rare state"]
+    upgrade::a_rolling_upgrade_of_partitions_whose_levels_lag_fails_no_call,
     shared::locks_between_two_mounts_survive_kills_of_both,
     #[ignore = "full: waits out an outage"]
     outages::a_leader_and_the_client_may_die_together,

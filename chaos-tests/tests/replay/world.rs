@@ -57,13 +57,13 @@ pub struct Expect {
     pub reserved: bool,
     pub repeated: bool,
     pub replayed: bool,
-    pub answered: bool,
+    pub write_behind: bool,
 }
 
 impl Expect {
     /// Too few kills to insist on each.
     pub const NOTHING: Expect =
-        Expect { resent: false, reserved: false, repeated: false, replayed: false, answered: false };
+        Expect { resent: false, reserved: false, repeated: false, replayed: false, write_behind: false };
     pub const RESEND: Expect = Expect { resent: true, repeated: true, replayed: true, ..Expect::NOTHING };
     pub const SLOTS: Expect = Expect { reserved: true, repeated: true, replayed: true, ..Expect::NOTHING };
 }
@@ -145,8 +145,8 @@ impl World {
         need(expect.reserved, counters.reserved, "requests served again from slots")?;
         need(expect.repeated, counters.repeated, "replies repeated by the cluster")?;
         need(expect.replayed, counters.replayed, "journal records replayed")?;
-        need(expect.answered, counters.answered, "changes of names that the mount answered by itself")?;
-        let otherwise = self.stack.answered_otherwise();
+        need(expect.write_behind, counters.write_behind, "changes of names that the mount answered by itself")?;
+        let otherwise = self.stack.differing_replies();
         ensure!(otherwise.is_empty(), "seed {}: partitions have other results: {otherwise:#?}", plan.seed);
         self.mount.again().context("mounting again")?;
         self.compare(plan, &plan.dir)?;
@@ -183,7 +183,7 @@ fn summary(report: &WorkReport, c: &MountCounters, kills: &[Kill], control: Opti
     println!(
         "{} requests sent again by the kernel, {} served again from slots, {} replies repeated by the cluster, \
          {} journal records replayed, {} changes answered by the mount itself",
-        c.resent, c.reserved, c.repeated, c.replayed, c.answered
+        c.resent, c.reserved, c.repeated, c.replayed, c.write_behind
     );
     println!(
         "{} calls, {} errors, {} mismatches, {} hangs; steps {:?}",
@@ -201,7 +201,7 @@ fn summary(report: &WorkReport, c: &MountCounters, kills: &[Kill], control: Opti
     );
 }
 
-/// How long no application got an answer, and how long the slowest call in flight at a kill went on.
+/// How long no application got a reply, and how long the slowest call in flight at a kill went on.
 fn pauses(report: &WorkReport, kills: &[Kill]) -> String {
     let marks = marks(kills);
     let (silent, slow) = (report.silences_ms(&marks), report.pauses_ms(&marks));

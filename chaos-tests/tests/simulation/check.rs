@@ -1,4 +1,4 @@
-//! Is there an order of the operations, compatible with real time, in which the reference gives the same answers?
+//! Is there an order of the operations, compatible with real time, in which the reference gives the same replies?
 //! Depth-first search with memory (Wing and Gong, 1993).
 
 use fusefs_meta_state::testing::Model;
@@ -14,7 +14,7 @@ use std::{
 /// States looked at before the search gives up.
 const STATES_MAX: usize = 50_000;
 
-/// An operation and its answer.
+/// An operation and its reply.
 #[derive(Clone, Debug)]
 pub enum What {
     /// A mutation.
@@ -30,11 +30,11 @@ pub enum What {
 /// One operation between two instants.
 #[derive(Clone, Debug)]
 pub struct Event {
-    /// Number of the client that asked.
+    /// Number of the client that sent it.
     pub client: usize,
     /// Time of the request.
     pub from: u64,
-    /// Time of the answer.
+    /// Time of the reply.
     pub to: u64,
     /// What.
     pub what: What,

@@ -1,6 +1,6 @@
 //! Clients with delegations that fight for the directories of shared trees. Their names must be linearizable like those
 //! of other clients. Like a kernel they know an inode only when they have found it by its name: the partition may not
-//! have heard of what another one has made.
+//! have received what another one has made.
 
 use crate::sim::{
     env::{SimRng, pause_ms},
@@ -11,7 +11,7 @@ use crate::sim::{
     world::{NothingOpen, World},
 };
 use fusefs_data_path::{
-    AnswerRecords, Replay,
+    Replay, WriteBehindRecords,
     journal::{FILE_BYTES_MIN, FILES_MIN, Journal, JournalError, JournalSettings, Storage},
 };
 use fusefs_fuse_client::{
@@ -32,18 +32,18 @@ use std::{
 /// Names of directories, and of files.
 const DIRS: [&str; 2] = ["a", "b"];
 const FILES: [&str; 3] = ["x", "y", "z"];
-/// Longest way down from a directory that stays. Below the second step clients answer mkdir, too.
+/// Longest way down from a directory that stays. Below the second step clients acknowledge mkdir locally, too.
 const DEPTH: u64 = 3;
 /// Most operations in a row in one directory, and the longest rest behind them.
 const ROW: u64 = 6;
 const REST_MS: u64 = 900;
-/// How long a client that is cut off stays so: longer than the others have to wait for its directories.
-const CUT_OFF_MS: u64 = limits::REVOKE_AFTER_MS + 2_000;
-/// Between two of its questions.
+/// How long a client that is cut off stays so: longer than it trusts its shadow.
+const CUT_OFF_MS: u64 = 2 * limits::SHADOW_TRUST_MS;
+/// Time between two of its queries.
 const ASK_MS: u64 = 700;
 
-/// Batches of which a client has heard that the partition has other results. Times differ when a clock jumps. What is
-/// lost is an error of the last fsync besides.
+/// Batches for which a client has learned that the partition has other results. Times differ when a clock jumps. What
+/// is lost is an error of the last fsync besides.
 pub const OTHERWISE: &str = "batches that were answered otherwise";
 
 /// A file of a journal.
@@ -69,13 +69,13 @@ impl Storage for MemoryFile {
 }
 
 /// An empty journal. No data path frees its records: it has room for all of a seed.
-fn journal(session: SessionId) -> Result<AnswerRecords, JournalError> {
+fn journal(session: SessionId) -> Result<WriteBehindRecords, JournalError> {
     let file = |_| Box::new(MemoryFile(Mutex::new(vec![0; FILE_BYTES_MIN as usize]))) as Box<dyn Storage>;
     let files: Vec<Box<dyn Storage>> = (0..FILES_MIN).map(file).collect();
     Journal::format_storage(&files.iter().map(|file| &**file).collect::<Vec<_>>(), MountId(session.0), 1)?;
     let journal = Journal::open_storage(files)?;
     journal.begin_incarnation(1)?;
-    Ok(AnswerRecords::of(&mut Replay::read(JournalSettings::new(journal), session)?))
+    Ok(WriteBehindRecords::of(&mut Replay::read(JournalSettings::new(journal), session)?))
 }
 
 /// Opens the session of a mount with delegations.
@@ -105,7 +105,7 @@ pub async fn mount_with(
         memory: 96 << 20,
         problems: None,
     }));
-    meta.set_holders(Arc::new(NothingOpen));
+    meta.set_listener(Arc::new(NothingOpen));
     let net = world.net.clone();
     meta.on_loss(Arc::new(move |_| net.counts.add(OTHERWISE)));
     Ok((client, meta))
@@ -166,8 +166,8 @@ async fn step(worker: &mut SimClient, rng: &SimRng, dir: Ino, other: Ino) -> Res
     Ok(())
 }
 
-/// A client has a directory for itself and nothing pending, and is cut off from all metanodes. Another one gets the
-/// directory without it, and removes a name there. The first one asks for the name all the time.
+/// A client has a directory for itself and nothing pending, and is cut off from all metanodes. Another one waits
+/// for the directory, and removes a name there. The first one asks for the name all the time.
 pub async fn cut_off(world: &World, first: &mut SimClient, second: &mut SimClient) -> Result<(), String> {
     let (base, text) = (first.base(), "lonely");
     let Ok(WriteReply::Created { attr, .. }) = first.write(create(base, text, NewNode::Directory)).await else {

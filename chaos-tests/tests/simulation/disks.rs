@@ -1,4 +1,4 @@
-//! Sick disks: slow, hung, full, damaged. About one seed in three has some, on top of all other faults.
+//! Degraded disks: slow, hung, full, damaged. About one seed in three has some, on top of all other faults.
 
 use crate::sim::{
     env::{SimRng, pause_ms},
@@ -22,14 +22,14 @@ const REBUILD_MS: u64 = 60_000;
 pub struct Disks {
     world: Arc<World>,
     rng: Arc<SimRng>,
-    sick: Vec<usize>,
+    degraded: Vec<usize>,
 }
 
 impl Disks {
-    /// Makes some disks sick, or none.
-    pub fn fall_sick(world: &Arc<World>, seed: u64) -> Disks {
+    /// Degrades some disks, or none.
+    pub fn degrade(world: &Arc<World>, seed: u64) -> Disks {
         let rng = SimRng::new(seed ^ 0xd15c);
-        let mut disks = Disks { world: world.clone(), rng, sick: Vec::new() };
+        let mut disks = Disks { world: world.clone(), rng, degraded: Vec::new() };
         if disks.rng.below(3) == 0 {
             let first = disks.rng.below(NODES as u64) as usize;
             let (name, fault, how_many) = match disks.rng.below(5) {
@@ -40,8 +40,8 @@ impl Disks {
                 _ => ("full disks", SimFault::FullAfter(disks.rng.below(64 << 10)), NODES),
             };
             world.net.counts.add(name);
-            disks.sick = (0..how_many).map(|n| (first + n) % NODES).collect();
-            disks.sick.iter().filter_map(|n| world.disk(*n)).for_each(|disk| disk.fault(fault));
+            disks.degraded = (0..how_many).map(|n| (first + n) % NODES).collect();
+            disks.degraded.iter().filter_map(|n| world.disk(*n)).for_each(|disk| disk.fault(fault));
         }
         disks
     }
@@ -56,7 +56,7 @@ impl Disks {
             let told = live.core.problems().list().iter().any(|f| f.key == "disk" || f.key == "space");
             Some((hung || full) && !told)
         };
-        let before: Vec<usize> = self.sick.iter().copied().filter(|n| waits(*n) == Some(true)).collect();
+        let before: Vec<usize> = self.degraded.iter().copied().filter(|n| waits(*n) == Some(true)).collect();
         if before.is_empty() {
             return Ok(());
         }
@@ -70,15 +70,15 @@ impl Disks {
     /// Heals the disks, after everything else is healed. Sometimes it damages a record of a node, too.
     pub async fn heal(&self) -> Result<(), String> {
         self.are_named().await?;
-        self.sick.iter().filter_map(|n| self.world.disk(*n)).for_each(|disk| disk.heal());
+        self.degraded.iter().filter_map(|n| self.world.disk(*n)).for_each(|disk| disk.heal());
         // Only if no replica is missing. Else a single one might be left that knows everything.
         if self.rng.below(4) == 0 && self.world.whole().len() == NODES {
             self.damage(self.rng.below(NODES as u64) as usize).await?;
         }
-        if !self.sick.is_empty() {
+        if !self.degraded.is_empty() {
             pause_ms(NOTICE_MS).await;
         }
-        for node in &self.sick {
+        for node in &self.degraded {
             let Some(live) = self.world.net.nodes.live(*node) else { continue };
             if let Some(fault) = live.core.problems().list().into_iter().find(|f| f.key == "disk" || f.key == "space") {
                 return Err(format!("node {node}: its disk is well again, and it still reports {}", fault.text));

@@ -1,6 +1,6 @@
-//! Sessions behind cut wires, until they are fenced. What they ask for through other metanodes is done once and in
-//! their own name, and what they have open stays. Once a fence has been answered, nothing of theirs is acknowledged any
-//! more.
+//! Sessions behind broken links, until they are fenced. What they request through other metanodes is done once and in
+//! their own name, and what they have open stays. Once a fence has been confirmed, nothing of theirs is acknowledged
+//! any more.
 
 use crate::sim::{
     SimOutcome, SimPlan,
@@ -12,7 +12,7 @@ use crate::sim::{
     work::{Book, SimClient, create, unlink},
     world::World,
 };
-use fusefs_meta_client::{Holders, MetaClient};
+use fusefs_meta_client::{MetaClient, SessionListener};
 use fusefs_types::{
     FsError, Ino, PartitionId, limits,
     ops::{NewNode, Read, ReadReply, Write, WriteReply},
@@ -28,16 +28,16 @@ use tokio::time::Instant;
 
 /// The client that works.
 const BUSY: usize = 1;
-/// The client that does nothing: its lease alone says how long it may answer from memory.
+/// The client that does nothing: its lease alone says how long it may reply from memory.
 const QUIET: usize = 2;
 const CLIENTS: usize = 3;
-/// Time for sessions to be attached to all partitions, and for clients to use healed wires again.
+/// Time for sessions to be attached to all partitions, and for clients to use healed links again.
 const REST_MS: u64 = 8_000;
 /// Time for a close to arrive.
 const TOLD_MS: u64 = 200;
-/// A copy of the close may arrive so much later: after the client has found the way around a cut wire.
+/// A copy of the close may arrive so much later: after the client has found the way around a broken link.
 const LATE_MS: u64 = 10_000;
-/// Time after which a deleted file without holders is gone.
+/// Time after which a deleted file that no session has open is gone.
 const FREED_MS: u64 = 3_000;
 
 /// Plays one seed.
@@ -99,7 +99,7 @@ impl Handles {
     }
 }
 
-impl Holders for Handles {
+impl SessionListener for Handles {
     fn holds(&self, ino: Ino) -> bool {
         lock(&self.0).0.contains(&ino)
     }
@@ -124,7 +124,7 @@ struct Stage {
     handles: Arc<Handles>,
     /// Whether the masters have begun to fence the sessions.
     fencing: AtomicBool,
-    /// When they answered that both are fenced.
+    /// When they replied that both are fenced.
     fenced: Mutex<Option<Instant>>,
 }
 
@@ -142,7 +142,7 @@ impl Stage {
         self.busy.write_internal(write).await.map_err(|e| format!("{what} of a name of its own: {e:?}"))
     }
 
-    /// A client closes a file and then loses its wires to a leader. It opens the file again through another metanode,
+    /// A client closes a file and then loses its links to a leader. It opens the file again through another metanode,
     /// and a copy of the close arrives after that. Then another client deletes the file, which must stay: the first one
     /// has it open.
     async fn work_around(&self) -> Result<(), String> {
@@ -178,8 +178,8 @@ impl Stage {
         Ok(())
     }
 
-    /// No request reaches the masters, but their orders still arrive. Sometimes the quiet client reaches only a leader
-    /// that is cut off from the other metanodes, too.
+    /// No request reaches the masters, but their commands still arrive. Sometimes the quiet client reaches only a
+    /// leader that is partitioned from the other metanodes, too.
     async fn part_from_masters(&self) -> Result<(), String> {
         (0..NODES).for_each(|n| self.part(Who::Node(n), Who::Master));
         (0..CLIENTS).for_each(|n| self.part(Who::Client(n), Who::Master));
@@ -197,7 +197,7 @@ impl Stage {
         Ok(())
     }
 
-    /// The busy client works until it hears that its session has ended.
+    /// The busy client works until it learns that its session has ended.
     async fn work_until_fenced(&self) -> Result<(), String> {
         for count in 0u64.. {
             pause_ms(20 + self.rng.below(100)).await;
@@ -219,7 +219,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Fences both sessions. A client that has not heard of it must stop when its lease ends.
+    /// Fences both sessions. A client that has not learned of it must stop when its lease ends.
     async fn fence(&self) -> Result<(), String> {
         pause_ms(1_000 + self.rng.below(20_000)).await;
         self.fencing.store(true, Ordering::Relaxed);

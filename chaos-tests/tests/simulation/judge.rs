@@ -170,7 +170,7 @@ pub async fn walk(worker: &mut SimClient) -> Result<(), String> {
     Ok(())
 }
 
-/// Looks for an order of all operations that explains their answers; returns the hash of the history.
+/// Looks for an order of all operations that explains their replies; returns the hash of the history.
 pub fn judge_history(counts: &SimCounts, book: &Book) -> Result<u64, String> {
     let mut events = lock(&book.events).clone();
     events.sort_by_key(|e| (e.from, e.to));
@@ -197,13 +197,13 @@ fn excerpt(events: &[Event], at: usize) -> String {
 
 fn brief(e: &Event) -> String {
     let text = match &e.what {
-        What::Write(Write::Create(c), r) => format!("{} {}/{} ", kind(&c.node), c.parent, c.name) + &answer(r),
-        What::Write(Write::Link(l), r) => format!("link {} {}/{} ", l.ino, l.parent, l.name) + &answer(r),
+        What::Write(Write::Create(c), r) => format!("{} {}/{} ", kind(&c.node), c.parent, c.name) + &reply(r),
+        What::Write(Write::Link(l), r) => format!("link {} {}/{} ", l.ino, l.parent, l.name) + &reply(r),
         What::Write(Write::Unlink(u), r) => {
-            format!("{} {}/{} ", if u.directory { "rmdir" } else { "unlink" }, u.parent, u.name) + &answer(r)
+            format!("{} {}/{} ", if u.directory { "rmdir" } else { "unlink" }, u.parent, u.name) + &reply(r)
         }
         What::Write(Write::Rename(x), r) => {
-            format!("rename {:?} {}/{} {}/{} ", x.mode, x.parent, x.name, x.new_parent, x.new_name) + &answer(r)
+            format!("rename {:?} {}/{} {}/{} ", x.mode, x.parent, x.name, x.new_parent, x.new_name) + &reply(r)
         }
         other => format!("{other:?}"),
     };
@@ -214,7 +214,7 @@ fn kind(node: &NewNode) -> &'static str {
     if *node == NewNode::Directory { "mkdir" } else { "create" }
 }
 
-fn answer(result: &FsResult<WriteReply>) -> String {
+fn reply(result: &FsResult<WriteReply>) -> String {
     match result {
         Ok(WriteReply::Created { attr, .. } | WriteReply::Linked { attr, .. }) => {
             format!("-> inode {} with {} links", attr.ino, attr.nlink)
@@ -262,7 +262,7 @@ async fn agreement(world: &World) -> Result<(), String> {
         loop {
             let mut by_index: BTreeMap<u64, u64> = BTreeMap::new();
             for node in world.whole() {
-                let NodeReply::Digest(at, digest) = world.order(node, NodeCall::Digest(PartitionId(p))).await? else {
+                let NodeReply::Digest(at, digest) = world.command(node, NodeCall::Digest(PartitionId(p))).await? else {
                     return Err("no digest".into());
                 };
                 if *by_index.entry(at).or_insert(digest) != digest {

@@ -1,5 +1,5 @@
-//! Clients that answer lookups from memory while a lease holds (PROTOCOL 53), and change the same names. What they
-//! answer must be linearizable like all else.
+//! Clients that serve lookups from memory while a lease holds (PROTOCOL 53), and change the same names. Their replies
+//! must be linearizable like all else.
 
 use crate::sim::{
     env::{SimRng, pause_ms},
@@ -32,7 +32,7 @@ pub async fn found(worker: &mut SimClient) -> Result<Vec<Ino>, String> {
     Ok(dirs)
 }
 
-/// Mostly looks; the search judges each answer.
+/// Mostly reads; the search judges each reply.
 pub async fn run(mut worker: SimClient, rng: Arc<SimRng>, dirs: Vec<Ino>) -> Result<SimClient, String> {
     let begun = Instant::now();
     for _ in 0..STEPS {

@@ -37,7 +37,7 @@ struct ScriptedState {
 pub struct Master(Mutex<ScriptedState>);
 
 fn refuse(error: FsError, message: &str) -> MasterRefusal {
-    MasterRefusal { error, message: message.into(), leader: None }
+    MasterRefusal { error, message: message.into(), leader: None, cause: None }
 }
 
 /// Secret of a session. The simulated metanodes do not ask for it; the network checks that it comes with every request.
@@ -56,7 +56,7 @@ impl Master {
         lock(&self.0).map.clone()
     }
 
-    /// Answers one call, maybe with a planted bug.
+    /// Serves one call, maybe with an injected bug.
     pub async fn handle(&self, nodes: &Nodes, bug: Sabotage, call: &MasterCall) -> Result<MasterReply, MasterRefusal> {
         match call {
             MasterCall::Register(_) => Ok(MasterReply::Registered(CLUSTER)),
@@ -86,7 +86,15 @@ impl Master {
             MasterCall::RenewSession(session, ..) => match lock(&self.0).sessions.get(session) {
                 Some(Some(_)) => {
                     let (ms, secret) = (limits::LEASE_MS, Bytes::new());
-                    Ok(MasterReply::Lease(LeaseGrant { ms, map_generation: 1, space: None, secret }))
+                    Ok(MasterReply::Lease(LeaseGrant {
+                        ms,
+                        map_generation: 1,
+                        space: None,
+                        secret,
+                        wants_token: false,
+                        upload_tag: String::new(),
+                        wants_store_access: false,
+                    }))
                 }
                 _ => Err(refuse(FsError::Stale, "the session ended")),
             },

@@ -1,6 +1,6 @@
 //! Three masters under virtual time: the real replicated log and state, on simulated disks and a simulated network.
 //! They lose power, connections and, one at a time, their disks. What was acknowledged stays, and no number is given
-//! twice. A master with an empty disk takes part only when it is ordered to, and reports what it waits for
+//! twice. A master with an empty disk takes part only when it is commanded to, and reports what it waits for
 //! (docs/design/replication.md). It is refilled, or a new one takes its place (docs/design/replication.md).
 
 use crate::sim::{
@@ -11,12 +11,14 @@ use crate::sim::{
     sabotage::{self, Sabotage},
     world::LifeGate,
 };
-use fusefs_cluster_state::{ClusterCommand, ClusterOutcome as Applied, ClusterState};
+use fusefs_cluster_state::{ClusterCommand, ClusterOutcome as Applied, ClusterState, level::FLOOR};
 use fusefs_master::{
     MasterSettings,
-    log::{Log, LogError, view},
-    members::{Advance, MastersChange},
-    raft::{MasterIdentity, RaftLog, master_node},
+    replication::{
+        log::{Log, LogError, view},
+        members::{Advance, MastersChange},
+        raft::{MasterIdentity, RaftLog, master_node},
+    },
     settings::Join,
 };
 use fusefs_raft_host::{HostComponents, MemNet, MemNetSettings, PeerHandler, PeerNet, SimDisk, Timers};
@@ -227,7 +229,7 @@ impl Masters {
                     self.counts.add("masters cut off");
                     let all: Vec<NodeId> = lock(&self.machines).iter().map(|m| m.node).collect();
                     match self.rng.below(3) {
-                        0 => self.net.deafen(all[i]),
+                        0 => self.net.block_inbound(all[i]),
                         1 => self.net.mute(all[i]),
                         _ => self.net.isolate(all[i], &all),
                     }
@@ -240,7 +242,7 @@ impl Masters {
         Ok(())
     }
 
-    /// Takes a master's disk for good. If an earlier one is still empty, its master is ordered to join again instead:
+    /// Takes a master's disk for good. If an earlier one is still empty, its master is commanded to join again instead:
     /// so only one disk is missing at a time.
     async fn lose_or_refill(&self, i: usize) -> Result<(), String> {
         if let Some(blank) = self.blank() {
@@ -338,6 +340,10 @@ impl Masters {
     }
 
     async fn name(&self, log: &dyn Log, name: String) {
+        // As a leader does before it serves a call. Below the floor there are no checkpoints.
+        if view(log, ClusterState::level) < FLOOR {
+            let _ = log.propose(ClusterCommand::SetLevel(FLOOR)).await;
+        }
         if let Ok(Ok(_)) = log.propose(ClusterCommand::AddMounter((name.clone(), 1))).await {
             self.counts.add("acknowledged names");
             lock(&self.told).names.insert(name);

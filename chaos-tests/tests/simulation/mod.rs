@@ -3,7 +3,7 @@
 //! have a simulation of their own ([`run_masters`]).
 //!
 //! [`run`] plays one seed and judges it. The directory operations must be linearizable (`check` searches an order that
-//! the model of `fusefs_meta_state::testing` accepts). Every operation has one answer, however often it was sent, and a
+//! the model of `fusefs_meta_state::testing` accepts). Every operation has one reply, however often it was sent, and a
 //! client knows every outcome for names that only it uses. After healing the volume is clean, at rest, equal on all
 //! replicas, and makes progress. Some seeds have more: see [`SimWork`].
 
@@ -38,7 +38,7 @@ mod writer;
 
 use counts::SimCounts;
 pub use fusefs_meta_client::ReadLeaseBug;
-pub use fusefs_metanode::Planted;
+pub use fusefs_metanode::Injected;
 pub use moves::{GRAY, MOVES, situations::Situation};
 pub use nemesis::FAULTS;
 pub use pending::{INTERRUPTIONS, PACES, WAITS_FOR_PENDING};
@@ -79,15 +79,13 @@ pub struct SimPlan {
     pub faults: u64,
     /// Whether a file of many extents is there, and many sessions were, before the first fault.
     pub grown: bool,
-    /// How long metanodes wait for a silent delegate.
-    pub delegation_timeout_ms: u64,
-    /// Bugs planted in the metanodes.
-    pub planted: Planted,
-    /// Another planted bug: a node whose disk was lost votes again, without memory.
+    /// Bugs injected into the metanodes.
+    pub injected: Injected,
+    /// Another injected bug: a node whose disk was lost votes again, without memory.
     pub amnesia: bool,
-    /// A bug planted in clients: they believe a lease for so much longer than it holds.
+    /// A bug injected into clients: they believe a lease for so much longer than it holds.
     pub overdue: Duration,
-    /// A bug planted between the processes.
+    /// A bug injected between the processes.
     pub sabotage: Sabotage,
 }
 
@@ -101,9 +99,7 @@ impl SimPlan {
             work: SimWork::Names,
             faults: 8,
             grown: false,
-            // The shortest, so that a seed reaches a revocation.
-            delegation_timeout_ms: fusefs_types::limits::REVOKE_AFTER_MS,
-            planted: Planted::default(),
+            injected: Injected::default(),
             amnesia: false,
             overdue: Duration::ZERO,
             sabotage: Sabotage::default(),
@@ -132,7 +128,7 @@ const MOVES_LIMIT: Duration = Duration::from_secs(3_600);
 pub struct SimOutcome {
     /// What happened how often.
     pub counts: SimCounts,
-    /// Hash of all operations and their answers: the same in every run of a seed.
+    /// Hash of all operations and their replies: the same in every run of a seed.
     pub trace: u64,
 }
 
@@ -144,8 +140,8 @@ pub fn run(plan: SimPlan) -> Result<SimOutcome, String> {
     watched(play(plan))
 }
 
-/// Plays one seed of three masters that lose their disks, one after the other. `amnesia`, a planted bug, lets a master
-/// with an empty disk vote at once.
+/// Plays one seed of three masters that lose their disks, one after the other. `amnesia`, an injected bug, lets a
+/// master with an empty disk vote at once.
 ///
 /// # Errors
 /// What was wrong.
@@ -153,7 +149,7 @@ pub fn run_masters(seed: u64, amnesia: bool) -> Result<SimOutcome, String> {
     watched(masters::play(seed, amnesia))
 }
 
-/// Plays one seed in which single wires are cut, one after the other, and nothing else goes wrong.
+/// Plays one seed in which single links are broken, one after the other, and nothing else goes wrong.
 ///
 /// # Errors
 /// What was wrong.
@@ -185,13 +181,13 @@ pub fn run_sessions(seed: u64, sabotage: Sabotage) -> Result<SimOutcome, String>
     watched(sessions::play(seed, sabotage))
 }
 
-/// Plays one seed of busy readers with read leases, with bugs planted in the metanodes and the clients.
+/// Plays one seed of busy readers with read leases, with bugs injected into the metanodes and the clients.
 ///
 /// # Errors
 /// What was wrong.
-pub fn run_read_leases(seed: u64, planted: Planted, bug: Option<ReadLeaseBug>) -> Result<SimOutcome, String> {
-    let planted = Planted { eager_leases: true, ..planted };
-    watched(read_leases::play(SimPlan { planted, clients: 3, ..SimPlan::new(seed) }, bug))
+pub fn run_read_leases(seed: u64, injected: Injected, bug: Option<ReadLeaseBug>) -> Result<SimOutcome, String> {
+    let injected = Injected { eager_leases: true, ..injected };
+    watched(read_leases::play(SimPlan { injected, clients: 3, ..SimPlan::new(seed) }, bug))
 }
 
 /// The same with narrow leases. Some seeds mix them with full ones, have a table that fills, or have a fourth client
@@ -199,19 +195,19 @@ pub fn run_read_leases(seed: u64, planted: Planted, bug: Option<ReadLeaseBug>) -
 ///
 /// # Errors
 /// What was wrong.
-pub fn run_narrow_leases(seed: u64, planted: Planted, bug: Option<ReadLeaseBug>) -> Result<SimOutcome, String> {
+pub fn run_narrow_leases(seed: u64, injected: Injected, bug: Option<ReadLeaseBug>) -> Result<SimOutcome, String> {
     let (eager_leases, narrow_entries_max) = (seed % 4 == 1, (seed % 4 == 2).then_some(5));
-    let planted = Planted { eager_narrow_leases: true, eager_leases, narrow_entries_max, ..planted };
+    let injected = Injected { eager_narrow_leases: true, eager_leases, narrow_entries_max, ..injected };
     let clients = if seed % 4 == 3 { 4 } else { 3 };
-    watched(read_leases::play(SimPlan { planted, clients, ..SimPlan::new(seed) }, bug))
+    watched(read_leases::play(SimPlan { injected, clients, ..SimPlan::new(seed) }, bug))
 }
 
-/// Plays one seed of replicas that move, with bugs planted in the metanodes.
+/// Plays one seed of replicas that move, with bugs injected into the metanodes.
 ///
 /// # Errors
 /// What was wrong.
-pub fn run_moves(seed: u64, planted: Planted) -> Result<SimOutcome, String> {
-    watched_for(MOVES_LIMIT, moves::play(seed, planted, false))
+pub fn run_moves(seed: u64, injected: Injected) -> Result<SimOutcome, String> {
+    watched_for(MOVES_LIMIT, moves::play(seed, injected, false))
 }
 
 /// Plays one seed of moves while backups and snapshots are made.
@@ -219,7 +215,7 @@ pub fn run_moves(seed: u64, planted: Planted) -> Result<SimOutcome, String> {
 /// # Errors
 /// What was wrong.
 pub fn run_points(seed: u64) -> Result<SimOutcome, String> {
-    watched_for(MOVES_LIMIT, moves::play(seed, Planted::default(), true))
+    watched_for(MOVES_LIMIT, moves::play(seed, Injected::default(), true))
 }
 
 /// Plays one seed of moves while the volume gains partitions and every new file goes to another one than its name.
@@ -228,8 +224,8 @@ pub fn run_points(seed: u64) -> Result<SimOutcome, String> {
 /// # Errors
 /// What was wrong.
 pub fn run_growth(seed: u64) -> Result<SimOutcome, String> {
-    let planted = Planted { files_apart: true, ..Planted::default() };
-    watched_for(MOVES_LIMIT, moves::play(seed, planted, seed.is_multiple_of(2)))
+    let injected = Injected { files_apart: true, ..Injected::default() };
+    watched_for(MOVES_LIMIT, moves::play(seed, injected, seed.is_multiple_of(2)))
 }
 
 /// Plays one seed in which a machine with a lock pauses, dies and returns.
@@ -252,8 +248,8 @@ pub fn run_unfenced_eviction(seed: u64) -> Result<SimOutcome, String> {
 ///
 /// # Errors
 /// What was wrong.
-pub fn run_situation(seed: u64, situation: Situation, planted: Planted) -> Result<SimOutcome, String> {
-    watched_for(MOVES_LIMIT, moves::situations::play(seed, situation, planted))
+pub fn run_situation(seed: u64, situation: Situation, injected: Injected) -> Result<SimOutcome, String> {
+    watched_for(MOVES_LIMIT, moves::situations::play(seed, situation, injected))
 }
 
 fn watched(play: impl Future<Output = Result<SimOutcome, String>>) -> Result<SimOutcome, String> {

@@ -2,7 +2,7 @@
 
 use crate::{
     number, seeds,
-    sim::{Planted, ReadLeaseBug, run_narrow_leases},
+    sim::{Injected, ReadLeaseBug, run_narrow_leases},
     trace,
 };
 use fusefs_meta_state::NarrowLeaseBug;
@@ -13,7 +13,7 @@ fn sim_readers_under_narrow_leases_see_nothing_outdated_and_lose_no_open_file() 
     trace();
     let one = number("FUSEFS_SIM_SEED");
     let (first, count) = one.map_or((1, number("FUSEFS_SIM_SEEDS").unwrap_or(200).div_ceil(4)), |seed| (seed, 1));
-    let (counts, failed) = seeds(first, count, |seed| run_narrow_leases(seed, Planted::default(), None));
+    let (counts, failed) = seeds(first, count, |seed| run_narrow_leases(seed, Injected::default(), None));
     if let Some((seed, why)) = failed {
         panic!("seed {seed}: {why}\nreplay: FUSEFS_SIM_SEED={seed} scripts/test --full sim_readers_under_narrow");
     }
@@ -44,8 +44,8 @@ fn sim_bugs_of_narrow_leases_are_caught() {
         (None, Some(ReadLeaseBug::CachesUncovered)),
         (None, Some(ReadLeaseBug::IgnoresTables)),
     ] {
-        let planted = Planted { narrow_bug, ..Planted::default() };
-        let (_, failed) = seeds(1_000, 200, |seed| run_narrow_leases(seed, planted, bug));
+        let injected = Injected { narrow_bug, ..Injected::default() };
+        let (_, failed) = seeds(1_000, 200, |seed| run_narrow_leases(seed, injected, bug));
         let (seed, why) = failed.unwrap_or_else(|| panic!("not noticed within 200 seeds: {narrow_bug:?}, {bug:?}"));
         assert!(why.contains("outdated"), "{narrow_bug:?}, {bug:?}: seed {seed}: {why}");
         println!("{narrow_bug:?}, {bug:?}: caught by seed {seed}");

@@ -91,7 +91,7 @@ impl Nemesis {
     pub async fn run(self, faults: u64, over: Arc<AtomicBool>) -> Result<(), String> {
         self.weather(ordinary());
         let clocks = Clocks::go_wrong(&self.world, self.seed);
-        let disks = Disks::fall_sick(&self.world, self.seed);
+        let disks = Disks::degrade(&self.world, self.seed);
         // At most one disk is lost: the other nodes know everything that was acknowledged. With wrong clocks no disk is
         // lost, because two nodes cannot tell which of their clocks is wrong.
         let lost = SimRng::new(self.seed ^ 0x1057);
@@ -168,9 +168,9 @@ impl Nemesis {
         }
     }
 
-    fn deafen(&self, node: usize) {
-        self.world.net.deafen(Who::Node(node));
-        self.world.raft.deafen(node_id(node));
+    fn block_inbound(&self, node: usize) {
+        self.world.net.block_inbound(Who::Node(node));
+        self.world.raft.block_inbound(node_id(node));
     }
 
     async fn strike(&self) -> Result<(), String> {
@@ -231,7 +231,7 @@ impl Nemesis {
             }
             13 => {
                 counts.add("nodes that nobody reaches");
-                self.deafen(self.leader().0);
+                self.block_inbound(self.leader().0);
                 self.linger().await
             }
             _ => {

@@ -16,11 +16,11 @@ use fusefs_meta_client::{CallError, EventStream, MapStream, Strict, Transport};
 use fusefs_metanode::Metanode;
 use fusefs_types::{
     FsError, FsResult, Ino, PartitionId, Rng, VolumeId,
-    answered::{AnsweredBatch, BatchAnswer},
     cluster::{MasterCall, MasterRefusal, MasterReply, NodeCall, NodeReply},
     ids::OpId,
     ops::{Envelope, Read, ReadReply, Refusal, Reply, ReplyHead, Write, WriteReply},
     txn::{PartReply, TxnMessage},
+    write_behind::{WriteBehindBatch, WriteBehindReply},
 };
 use futures::{StreamExt, stream};
 use std::{
@@ -45,18 +45,18 @@ pub struct Weather {
 struct SimNetState {
     cut: BTreeSet<(Who, Who)>,
     /// Participants that no request reaches.
-    deaf: BTreeSet<Who>,
-    /// Participants whose answers are lost.
+    inbound_blocked: BTreeSet<Who>,
+    /// Participants whose replies are lost.
     mute: BTreeSet<Who>,
     weather: Weather,
-    answers: BTreeMap<OpId, FsResult<WriteReply>>,
+    replies: BTreeMap<OpId, FsResult<WriteReply>>,
 }
 
 /// Real masters in place of the scripted ones. Clients get new maps from them only when they ask.
 #[async_trait]
 pub trait RealMasters: Send + Sync {
-    /// Answers a call that has arrived at the master with this address.
-    async fn answer(&self, addr: &str, envelope: Envelope, call: MasterCall) -> Result<MasterReply, MasterRefusal>;
+    /// Replies to a call that has arrived at the master with this address.
+    async fn reply(&self, addr: &str, envelope: Envelope, call: MasterCall) -> Result<MasterReply, MasterRefusal>;
 }
 
 /// The network.
@@ -73,7 +73,7 @@ pub struct Net {
     pub master: Master,
     /// The real ones, if there are any.
     pub real: OnceLock<Weak<dyn RealMasters>>,
-    /// The planted bug.
+    /// The injected bug.
     pub sabotage: Sabotage,
     violations: Mutex<Vec<String>>,
 }
@@ -105,7 +105,7 @@ impl Net {
         Arc::new(Strict(sabotage::transport(self.sabotage, me, endpoint)))
     }
 
-    /// The masters' answer to a call that has arrived.
+    /// The masters' reply to a call that has arrived.
     pub async fn ask_masters(&self, call: &MasterCall) -> Result<MasterReply, MasterRefusal> {
         self.master.handle(&self.nodes, self.sabotage, call).await
     }
@@ -115,12 +115,12 @@ impl Net {
         lock(&self.state).cut.insert((from, to));
     }
 
-    /// Loses all requests to `whom`, while its own are answered.
-    pub fn deafen(&self, whom: Who) {
-        lock(&self.state).deaf.insert(whom);
+    /// Loses all requests to `whom`, while its own get replies.
+    pub fn block_inbound(&self, whom: Who) {
+        lock(&self.state).inbound_blocked.insert(whom);
     }
 
-    /// Loses all answers of `whom`, while its own requests are answered.
+    /// Loses all replies from `whom`, while its own requests get replies.
     pub fn mute(&self, whom: Who) {
         lock(&self.state).mute.insert(whom);
     }
@@ -129,7 +129,7 @@ impl Net {
     pub fn heal(&self) {
         let mut state = lock(&self.state);
         state.cut.clear();
-        state.deaf.clear();
+        state.inbound_blocked.clear();
         state.mute.clear();
     }
 
@@ -137,7 +137,7 @@ impl Net {
     pub fn parted(&self, from: Who, to: Who) -> bool {
         let state = lock(&self.state);
         let cut = state.cut.contains(&(from, to)) || state.cut.contains(&(to, from));
-        cut || state.deaf.contains(&to) || state.mute.contains(&to)
+        cut || state.inbound_blocked.contains(&to) || state.mute.contains(&to)
     }
 
     fn either_is_paused(&self, one: Who, other: Who) -> bool {
@@ -152,10 +152,10 @@ impl Net {
 
     /// The way of a request.
     fn there(&self, from: Who, to: Who) -> Leg {
-        if lock(&self.state).deaf.contains(&to) { Leg::Lost } else { self.leg(from, to) }
+        if lock(&self.state).inbound_blocked.contains(&to) { Leg::Lost } else { self.leg(from, to) }
     }
 
-    /// The way of its answer.
+    /// The path of its reply.
     fn back(&self, from: Who, to: Who) -> Leg {
         if lock(&self.state).mute.contains(&from) { Leg::Lost } else { self.leg(from, to) }
     }
@@ -165,7 +165,7 @@ impl Net {
         lock(&self.state).weather = weather;
     }
 
-    /// Contradictions between the answers to one operation, and panics.
+    /// Contradictions between the replies to one operation, and panics.
     pub fn violations(&self) -> Vec<String> {
         lock(&self.violations).clone()
     }
@@ -191,20 +191,20 @@ impl Net {
         Leg::Arrives(delay)
     }
 
-    /// Checks that an operation has one answer, however often it is sent (PROTOCOL 15).
+    /// Checks that an operation has one reply, however often it is sent (PROTOCOL 15).
     fn note(&self, op: OpId, result: &Result<WriteReply, Refusal>) {
         let result = match result {
             // It says how the delegation stands when it is sent.
             Ok(WriteReply::Delegated(_) | WriteReply::DelegatedEmpty(_)) => return,
             Ok(reply) => Ok(reply.clone()),
-            // Stale may follow any answer, because the session has ended. An error that is no errno is no answer.
+            // Stale may follow any reply, because the session has ended. An error that is no errno is not a reply.
             Err(r) if r.error.code() < 1000 && r.error != FsError::Stale => Err(r.error),
             Err(_) => return,
         };
         let mut state = lock(&self.state);
-        match state.answers.get(&op) {
+        match state.replies.get(&op) {
             None => {
-                state.answers.insert(op, result);
+                state.replies.insert(op, result);
             }
             Some(first) => {
                 self.counts.add("dedupe hits");
@@ -230,14 +230,14 @@ async fn broken((net, from, to): &(Arc<Net>, Who, Who)) {
 fn listen(core: &Arc<Metanode>, life: &CancellationToken, envelope: &Envelope) -> Result<EventStream, Refusal> {
     let opened = core.open_stream(envelope)?;
     let (send, mut from_client) = mpsc::channel::<fusefs_types::stream::ClientEvent>(16);
-    let (answers, dying) = (opened.answers(), life.clone());
+    let (replies, dying) = (opened.replies(), life.clone());
     tokio::spawn(async move {
         loop {
             tokio::select! {
                 biased;
                 () = dying.cancelled() => return,
                 event = from_client.recv() => match event {
-                    Some(event) => answers.take(event.body),
+                    Some(event) => replies.take(event.body),
                     None => return,
                 },
             }
@@ -273,7 +273,7 @@ impl SimEndpoint {
         }
     }
 
-    /// A lost message: the caller hears of a broken connection, or nothing until it gives up.
+    /// A lost message: the caller sees a broken connection, or nothing until it gives up.
     async fn lost<T>(&self, what: &'static str) -> Result<T, CallError> {
         self.net.counts.add(what);
         if self.net.rng.next_u64().is_multiple_of(4) {
@@ -376,19 +376,19 @@ impl Transport for SimEndpoint {
         .await
     }
 
-    async fn answered(
+    async fn write_behind(
         &self,
         addr: &str,
         envelope: Envelope,
         partition: PartitionId,
-        batch: &AnsweredBatch,
+        batch: &WriteBehindBatch,
         opened: &[Ino],
-    ) -> Result<Reply<BatchAnswer>, CallError> {
+    ) -> Result<Reply<WriteBehindReply>, CallError> {
         self.vouch(&envelope);
         let (batch, opened) = (batch.clone(), opened.to_vec());
         self.call(addr, move |live| {
             let (envelope, batch, opened) = (envelope.clone(), batch.clone(), opened.clone());
-            async move { live.core.serve_answered(envelope, partition, batch, opened).await }
+            async move { live.core.serve_write_behind(envelope, partition, batch, opened).await }
         })
         .await
     }
@@ -426,15 +426,15 @@ impl Transport for SimEndpoint {
             Leg::Lost => return self.lost("requests lost").await,
             Leg::Arrives(us) => pause_us(us).await,
         }
-        let answer = match self.net.real.get().and_then(Weak::upgrade) {
-            Some(masters) => masters.answer(addr, envelope, call.clone()).await,
+        let reply = match self.net.real.get().and_then(Weak::upgrade) {
+            Some(masters) => masters.reply(addr, envelope, call.clone()).await,
             None => self.net.ask_masters(call).await,
         };
         match self.net.leg(Who::Master, self.me) {
             Leg::Lost => self.lost("replies lost").await,
             Leg::Arrives(us) => {
                 pause_us(us).await;
-                Ok(answer)
+                Ok(reply)
             }
         }
     }
@@ -451,8 +451,8 @@ impl Transport for SimEndpoint {
         let passed = self.call(addr, move |live| {
             let (envelope, call) = (envelope.clone(), call.clone());
             async move {
-                let answer = live.core.pass_master(&envelope, call).await;
-                Reply { head: ReplyHead::default(), result: Ok(answer) }
+                let reply = live.core.pass_master(&envelope, call).await;
+                Reply { head: ReplyHead::default(), result: Ok(reply) }
             }
         });
         passed.await?.result.map_err(|r| CallError::lost(r.error.text()))

@@ -13,7 +13,7 @@ use crate::sim::{
     world::World,
 };
 use fusefs_fuse_client::{Meta, vfs::handle::OpenTable};
-use fusefs_meta_client::Holders;
+use fusefs_meta_client::SessionListener;
 use fusefs_types::{
     Attr, FsError, FsResult, Hlc, Ino,
     ops::{NewNode, Read, ReadReply, RenameMode, SetAttr, Write, WriteReply},
@@ -40,7 +40,7 @@ const DELEGATE: usize = 3;
 #[derive(Default)]
 struct Handles(OpenTable);
 
-impl Holders for Handles {
+impl SessionListener for Handles {
     fn holds(&self, ino: Ino) -> bool {
         self.0.holds(ino)
     }
@@ -214,8 +214,8 @@ async fn history(world: &Arc<World>, plan: &SimPlan, bug: Option<ReadLeaseBug>) 
             let client = world.connect(n).await?.0;
             // The first cache is too small for all files.
             client.use_read_leases(if n == 0 { 9 << 10 } else { 1 << 20 });
-            client.plant(bug);
-            client.set_holders(handles.clone());
+            client.inject(bug);
+            client.set_listener(handles.clone());
             (client.clone(), client)
         };
         let (mut worker, rng) =
@@ -225,7 +225,7 @@ async fn history(world: &Arc<World>, plan: &SimPlan, bug: Option<ReadLeaseBug>) 
         readers.push(LeaseReader { world: world.clone(), worker, handles, rng, names, held, logs });
     }
     readers[0].worker.found().await?;
-    for reader in readers.iter_mut().filter(|_| plan.planted.eager_narrow_leases) {
+    for reader in readers.iter_mut().filter(|_| plan.injected.eager_narrow_leases) {
         reader.make_logs().await.map_err(|e| format!("making a log: {e:?}"))?;
     }
     for dir in readers[0].worker.bases() {

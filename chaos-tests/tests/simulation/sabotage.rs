@@ -1,4 +1,4 @@
-//! Bugs planted around the processes, to see that the oracles notice them: a transport that gets something wrong, raft
+//! Bugs injected around the processes, to see that the oracles notice them: a transport that gets something wrong, raft
 //! messages that come again, masters that believe too much. The processes themselves know nothing of them.
 
 use crate::sim::{env::pause_ms, nodes::Who};
@@ -8,22 +8,22 @@ use fusefs_meta_client::{CallError, EventStream, MapStream, Transport};
 use fusefs_raft_host::{NetError, PeerNet, PeerReply, PeerRequest};
 use fusefs_types::{
     Ino, PartitionId, VolumeId,
-    answered::{AnsweredBatch, BatchAnswer},
     cluster::{MasterCall, MasterRefusal, MasterReply, Member, NodeCall, NodeReply},
     ids::OpId,
     limits,
     ops::{Envelope, PartitionUsage, Read, ReadReply, Reply, ReplyHead, Write, WriteReply},
     txn::{PartReply, TxnMessage},
+    write_behind::{WriteBehindBatch, WriteBehindReply},
 };
 use std::{sync::Arc, time::Duration};
 
-/// One planted bug.
+/// One injected bug.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Sabotage {
     /// None.
     #[default]
     Nothing,
-    /// A client takes every answer for a proof that its session lives, even a refusal or the word of a deposed leader.
+    /// A client takes every reply as proof that its session lives, even a refusal or a deposed leader's confirmation.
     AnyAnswerProves,
     /// The masters report a session as ended when only one of its partitions has ended it.
     OneEndIsEnough,
@@ -33,9 +33,9 @@ pub enum Sabotage {
     RelaySpeaksForItself,
     /// A close takes effect when it arrives, even if the file was opened again after the close was sent.
     CloseIsAlwaysNewest,
-    /// Followers go on hearing a leader that has fallen silent, so no other replica takes over.
+    /// Followers go on receiving messages of a leader that has fallen silent, so no other replica takes over.
     SilentLeaderIsHeard,
-    /// Metanodes report sessions with the newest token, not with that of the client that they heard.
+    /// Metanodes report sessions with the newest token, not with that of the client whose request they received.
     FencedClientIsReported,
 }
 
@@ -105,15 +105,15 @@ impl Transport for Saboteur {
         Ok(reply)
     }
 
-    async fn answered(
+    async fn write_behind(
         &self,
         addr: &str,
         envelope: Envelope,
         partition: PartitionId,
-        batch: &AnsweredBatch,
+        batch: &WriteBehindBatch,
         opened: &[Ino],
-    ) -> Result<Reply<BatchAnswer>, CallError> {
-        self.inner.answered(addr, self.signed(envelope), partition, batch, opened).await
+    ) -> Result<Reply<WriteBehindReply>, CallError> {
+        self.inner.write_behind(addr, self.signed(envelope), partition, batch, opened).await
     }
 
     async fn node(&self, addr: &str, envelope: Envelope, call: &NodeCall) -> Result<Reply<NodeReply>, CallError> {
@@ -159,7 +159,7 @@ impl Transport for Saboteur {
 const ECHO_MS: u64 = 300;
 /// Arrivals after the first. Together they take longer than followers need to replace a silent leader.
 const ECHOES: usize = 16;
-/// Time after which an answer counts as lost.
+/// Time after which a reply counts as lost.
 const ECHO_LOST: Duration = Duration::from_secs(1);
 
 /// A node's way out, which sends each message to another replica again and again.

@@ -14,8 +14,10 @@ use async_trait::async_trait;
 use fusefs_cluster_state::{ClusterCommand, ClusterOutcome as Applied, command::CreateVolume};
 use fusefs_master::{
     Core, MasterSettings, Outside, Unreachable,
-    log::{Log, view},
-    raft::master_node,
+    replication::{
+        log::{Log, view},
+        raft::master_node,
+    },
 };
 use fusefs_types::{
     FsError, Incarnation, MountId, NodeId, SessionId, Token,
@@ -28,10 +30,10 @@ use fusefs_types::{
 use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
 
-/// The masters end a session that they have not heard of for so long.
+/// The masters end a session of which they have received no sign for so long.
 const TTL_MS: u64 = 30_000;
 /// How long no call reaches the leading master.
-const DEAF_MS: u64 = TTL_MS + 15_000;
+const UNREACHABLE_MS: u64 = TTL_MS + 15_000;
 /// Time between two renewals of a client.
 const RENEW_MS: u64 = 5_000;
 /// Time between two reports of a metanode.
@@ -65,24 +67,28 @@ pub async fn play(seed: u64, sabotage: Sabotage) -> Result<SimOutcome, String> {
 struct Services {
     cores: Mutex<Vec<Arc<Core>>>,
     /// A master that no call reaches.
-    deaf: Mutex<Option<usize>>,
+    inbound_blocked: Mutex<Option<usize>>,
 }
 
 impl Services {
     fn core(&self, i: usize) -> Option<Arc<Core>> {
-        let deaf = *lock(&self.deaf) == Some(i);
-        lock(&self.cores).get(i).filter(|_| !deaf).cloned()
+        let inbound_blocked = *lock(&self.inbound_blocked) == Some(i);
+        lock(&self.cores).get(i).filter(|_| !inbound_blocked).cloned()
     }
 
     /// Asks one master after the other, as clients and metanodes do.
     async fn ask(&self, call: MasterCall) -> Result<MasterReply, MasterRefusal> {
         let message = "no master can be reached".into();
-        let mut last = MasterRefusal { error: FsError::Unavailable, message, leader: None };
+        let mut last = MasterRefusal { error: FsError::Unavailable, message, leader: None, cause: None };
         for core in (0..MASTERS).filter_map(|i| self.core(i)) {
-            let envelope = Envelope { deadline_ms: DEADLINE_MS, ..Envelope::default() };
+            let envelope = Envelope {
+                deadline_ms: DEADLINE_MS,
+                feature_level: fusefs_types::ops::FEATURE_LEVEL,
+                ..Envelope::default()
+            };
             match core.call(envelope, call.clone(), 0).await {
                 Err(refusal) if refusal.error == FsError::Unavailable => last = refusal,
-                answer => return answer,
+                reply => return reply,
             }
         }
         Err(last)
@@ -145,7 +151,7 @@ impl SimCluster {
             biased;
             Err(why) = self.live(&living) => Err(why),
             Err(why) = self.report(fenced) => Err(why),
-            verdict = self.deafen(&living, fenced) => verdict,
+            verdict = self.block_inbound(&living, fenced) => verdict,
         }
     }
 
@@ -164,7 +170,8 @@ impl SimCluster {
     /// Creates a volume in the masters' state. Its metanode and its store exist only there.
     async fn volume(&self) -> Result<(), String> {
         let (addr, host) = ("node0:1".into(), "node0".into());
-        let node = NodeRecord { id: NODE, addr, host, capacity: 0, memory: 0, feature_level: 1 };
+        let node =
+            NodeRecord { id: NODE, addr, host, capacity: 0, memory: 0, feature_level: fusefs_types::ops::FLOOR_LEVEL };
         self.commit(ClusterCommand::RegisterNode(node)).await?;
         let Applied::Store(id) = self.commit(ClusterCommand::ReserveStore).await? else {
             return Err("no store".into());
@@ -208,8 +215,8 @@ impl SimCluster {
     async fn renew(&self, living: &[SessionId]) -> Result<(), String> {
         let renewal = |session: &SessionId| MasterCall::RenewSession(*session, FIRST, Vec::new());
         let asked = living.iter().map(|session| self.services.ask(renewal(session)));
-        for answer in futures::future::join_all(asked).await {
-            match answer {
+        for reply in futures::future::join_all(asked).await {
+            match reply {
                 Ok(_) => self.masters.counts.add("renewals"),
                 Err(refusal) if refusal.error.is_retryable() => self.masters.counts.add("renewals in vain"),
                 Err(refusal) => return Err(format!("a client that lives has lost its session: {}", refusal.message)),
@@ -232,8 +239,9 @@ impl SimCluster {
             faults,
             addresses: 0,
             sessions,
-            orders: 0,
+            orders: 3,
             zone: String::new(),
+            suspended: 0,
         };
         loop {
             let _ = self.services.ask(MasterCall::Heartbeat(beat.clone())).await;
@@ -242,15 +250,15 @@ impl SimCluster {
     }
 
     /// Keeps all calls from the leading master for a while, then judges the sessions.
-    async fn deafen(&self, living: &[SessionId], fenced: SessionId) -> Result<(), String> {
+    async fn block_inbound(&self, living: &[SessionId], fenced: SessionId) -> Result<(), String> {
         pause_ms(1_000 + self.rng.below(5_000)).await;
         let leads = |i: &usize| self.services.core(*i).is_some_and(|core| core.leads());
         let leader = (0..MASTERS).find(leads).ok_or("no master leads")?;
-        self.masters.net.deafen(master_node(leader));
-        *lock(&self.services.deaf) = Some(leader);
-        pause_ms(DEAF_MS).await;
+        self.masters.net.block_inbound(master_node(leader));
+        *lock(&self.services.inbound_blocked) = Some(leader);
+        pause_ms(UNREACHABLE_MS).await;
         self.masters.net.heal();
-        *lock(&self.services.deaf) = None;
+        *lock(&self.services.inbound_blocked) = None;
         pause_ms(RENEW_MS).await;
         self.renew(living).await?;
         let open = |log: &dyn Log| view(log, |s| s.session(fenced).is_some_and(|x| x.ending.is_none()));

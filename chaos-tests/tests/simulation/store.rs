@@ -1,4 +1,4 @@
-//! The object store, and the wire of each process to it. It takes its time, is busy now and then, and loses answers.
+//! The object store, and the link of each process to it. It takes its time, is busy now and then, and loses responses.
 
 use crate::sim::{env::pause_ms, lock, net::Net, nodes::Who};
 use async_trait::async_trait;
@@ -7,7 +7,7 @@ use fusefs_data_path::{
     ObjectStore, PutMode, StoreError,
     object::{FaultPlan, Faulty, Kept, MemoryStore, RetryPolicy, Retrying},
 };
-use fusefs_metanode::Planted;
+use fusefs_metanode::Injected;
 use std::{
     collections::BTreeSet,
     ops::Range,
@@ -18,16 +18,16 @@ use tokio_util::sync::CancellationToken;
 
 /// How long the body of a dead object stays, and how old bytes are before they are packed.
 pub const GRACE: Duration = Duration::from_secs(2);
-/// A request on a cut wire fails after this time.
+/// A request on a broken link fails after this time.
 const CONNECT_MS: u64 = 3_000;
 /// Longest time of a request.
 const LATENCY: Duration = Duration::from_millis(300);
-/// Requests that are refused, and as many whose answers are lost, per mille.
+/// Requests that are refused, and as many whose responses are lost, per mille.
 const FAILURES: u32 = 30;
 
 /// The same bugs, and limits with which leaders pack and compact a few small files.
-pub fn packing_early(planted: Planted) -> Planted {
-    Planted { pack_above: Some(1 << 10), waste_min: Some(64 << 10), ..planted }
+pub fn packing_early(injected: Injected) -> Injected {
+    Injected { pack_above: Some(1 << 10), waste_min: Some(64 << 10), ..injected }
 }
 
 /// The store.
@@ -36,7 +36,7 @@ pub struct SimStore {
     pub net: Arc<Net>,
     /// What it has now.
     pub bodies: Arc<MemoryStore>,
-    door: Arc<Faulty>,
+    faulty: Arc<Faulty>,
     /// Keys that were deleted.
     deleted: Mutex<BTreeSet<String>>,
     /// Those of them that were put afterwards: a pack may arrive when the next leader has given it up.
@@ -49,8 +49,8 @@ impl SimStore {
         let bodies = MemoryStore::new();
         let plan =
             FaultPlan { seed, latency_max: LATENCY, busy: FAILURES, lost_replies: FAILURES, ..FaultPlan::default() };
-        let door = Faulty::new(bodies.clone(), plan);
-        Arc::new(SimStore { net: net.clone(), bodies, door, deleted: Mutex::default(), late: Mutex::default() })
+        let faulty = Faulty::new(bodies.clone(), plan);
+        Arc::new(SimStore { net: net.clone(), bodies, faulty, deleted: Mutex::default(), late: Mutex::default() })
     }
 
     /// The store as a process has it; requests of a dead one go nowhere.
@@ -99,7 +99,7 @@ impl ObjectStore for StoreWire {
             store.net.violation(format!("two objects have the name {key}"));
         }
         store.net.counts.add(if is_pack { "packs uploaded" } else { "objects of clients uploaded" });
-        let put = store.door.put(key, body, mode).await;
+        let put = store.faulty.put(key, body, mode).await;
         if is_pack && lock(&store.deleted).contains(key) {
             store.net.counts.add("packs that came after their deletion");
             lock(&store.late).insert(key.to_owned());
@@ -112,18 +112,18 @@ impl ObjectStore for StoreWire {
         if matches!(self.me, Who::Node(_)) {
             self.store.net.counts.add("mostly dead objects read");
         }
-        self.store.door.get(key, range).await
+        self.store.faulty.get(key, range).await
     }
 
     async fn delete_each(&self, keys: &[String]) -> Result<Vec<Kept>, StoreError> {
         self.connect().await?;
         self.store.net.counts.more("objects deleted", keys.len() as u64);
         lock(&self.store.deleted).extend(keys.iter().cloned());
-        self.store.door.delete_each(keys).await
+        self.store.faulty.delete_each(keys).await
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<(String, u64)>, StoreError> {
         self.connect().await?;
-        self.store.door.list(prefix, after, limit).await
+        self.store.faulty.list(prefix, after, limit).await
     }
 }

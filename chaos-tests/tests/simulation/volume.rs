@@ -55,7 +55,7 @@ pub fn info(p: u64) -> PartitionInfo {
     PartitionInfo { id: PartitionId(p), volume: VOLUME, ranges, members: members(p), leader: None }
 }
 
-/// What the masters tell a node about its replica of a partition.
+/// What the masters send a node about its replica of a partition.
 pub fn replica(p: u64, node: usize) -> ReplicaSpec {
     ReplicaSpec {
         partition: PartitionId(p),

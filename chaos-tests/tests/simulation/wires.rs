@@ -1,9 +1,9 @@
-//! One cut wire at a time, for 10 to 40 s. While a client reaches some metanode, and a majority of metanodes
+//! One broken link at a time, for 10 to 40 s. While a client reaches some metanode, and a majority of metanodes
 //! reach each other, no operation waits for longer than [`PATIENCE`], and none needs the masters. A metanode that no
-//! request reaches, or whose answers are lost, leads nothing, and the leadership comes to rest. Without the store
+//! request reaches, or whose replies are lost, leads nothing, and the leadership comes to rest. Without the store
 //! only what needs an object waits.
 //!
-//! In one seed of three a metanode has a wrong clock or a sick disk for as long as a wire is cut.
+//! In one seed of three a metanode has a wrong clock or a degraded disk for as long as a link is broken.
 
 use crate::sim::{
     SimOutcome, SimPlan,
@@ -31,10 +31,10 @@ use std::{
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Longest time that an operation may take, whichever wire is cut.
+/// Longest time that an operation may take, whichever link is broken.
 const PATIENCE: Duration = Duration::from_secs(5);
 const CLIENTS: usize = 3;
-/// Cut wires of a seed, one after the other.
+/// Broken links of a seed, one after the other.
 const CUTS: usize = 4;
 /// Time for the cluster to be as before a cut.
 const REST_MS: u64 = 8_000;
@@ -54,7 +54,7 @@ pub const WIRES: [&str; 7] = [
     "two metanodes are parted",
     "the store is parted from all or some",
 ];
-/// What a metanode may have on top of a cut.
+/// What a metanode may have on top of a broken link.
 pub const SICKNESSES: [&str; 3] =
     ["a wrong clock beside a cut", "a slow disk beside a cut", "a hung disk beside a cut"];
 
@@ -90,14 +90,14 @@ async fn history(world: &Arc<World>, seed: u64) -> Result<(), String> {
         let user = User { n, client: clients[n].clone(), world: world.clone(), bases: bases.clone() };
         tokio::spawn(user.run(SimRng::new(seed ^ (0x05e4 + n as u64) << 20), over.clone()))
     };
-    // The last client changes nothing before the first wire is cut.
+    // The last client changes nothing before the first link is broken.
     let mut users: Vec<_> = (0..CLIENTS - 1).map(start).collect();
     for cut in 0..CUTS {
         let what = rng.below(WIRES.len() as u64) as usize;
         world.net.counts.add(WIRES[what]);
         let leader = world.leads(PartitionId(1 + rng.below(PARTITIONS))).unwrap_or_default();
         sever(world, &rng, what, leader);
-        let sickness = seed.is_multiple_of(3).then(|| sicken(world, &rng, what, leader));
+        let degradation = seed.is_multiple_of(3).then(|| sicken(world, &rng, what, leader));
         if cut == 0 {
             users.push(start(CLIENTS - 1));
         }
@@ -106,7 +106,7 @@ async fn history(world: &Arc<World>, seed: u64) -> Result<(), String> {
             async { if what == 6 { writer.work(bases[cut % bases.len()], PATIENCE, &healed).await } else { Ok(()) } };
         let lasted = tokio::try_join!(biased; last(world, &rng, what, leader, &healed), writes);
         let stuck = users.iter().position(|user| user.is_finished());
-        let named = |why| format!("{} (node {leader}), with {sickness:?}: {why}", WIRES[what]);
+        let named = |why| format!("{} (node {leader}), with {degradation:?}: {why}", WIRES[what]);
         if let Some(stuck) = stuck {
             users.remove(stuck).await.map_err(|e| e.to_string())?.map_err(named)?;
         }
@@ -149,7 +149,7 @@ async fn last(
     faults(world).first().map_or(Ok(()), |stale| Err(format!("that is over, and still there is this: {stale}")))
 }
 
-/// Makes a metanode sick, so that two healthy ones remain that reach each other. Returns with what, and which one.
+/// Degrades a metanode, so that two healthy ones remain that reach each other. Returns with what, and which one.
 fn sicken(world: &World, rng: &SimRng, what: usize, leader: usize) -> (&'static str, usize) {
     const HOUR_NS: i64 = 3_600_000_000_000;
     let node = match what {
@@ -168,7 +168,7 @@ fn sicken(world: &World, rng: &SimRng, what: usize, leader: usize) -> (&'static 
     (SICKNESSES[kind], node)
 }
 
-/// What the nodes report about their wires.
+/// What the nodes report about their links.
 fn faults(world: &World) -> Vec<String> {
     let of = |node| world.net.nodes.live(node).map(|live| live.core.problems().list()).unwrap_or_default();
     let wires = (0..NODES).flat_map(of).filter(|f| f.key == "deaf" || f.key == "edge");
@@ -184,7 +184,7 @@ fn reigns(world: &World) -> Vec<Option<(u64, usize)>> {
     (1..=PARTITIONS).map(|p| (0..NODES).filter_map(|n| leads(PartitionId(p), n)).max()).collect()
 }
 
-/// Cuts a wire.
+/// Breaks a link.
 fn sever(world: &World, rng: &SimRng, what: usize, leader: usize) {
     let client = Who::Client(rng.below(CLIENTS as u64) as usize);
     let part = |a, b| {
@@ -193,8 +193,8 @@ fn sever(world: &World, rng: &SimRng, what: usize, leader: usize) {
     };
     match what {
         0 => {
-            world.net.deafen(Who::Node(leader));
-            world.raft.deafen(node_id(leader));
+            world.net.block_inbound(Who::Node(leader));
+            world.raft.block_inbound(node_id(leader));
         }
         1 => {
             world.net.mute(Who::Node(leader));

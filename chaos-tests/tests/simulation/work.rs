@@ -42,7 +42,7 @@ pub trait Workplace: Send + Sync {
 #[derive(Default)]
 pub struct Book {
     now: AtomicU64,
-    /// All operations with their answers.
+    /// All operations with their replies.
     pub events: Mutex<Vec<Event>>,
     /// One directory per partition that no client removes.
     pub bases: Mutex<Vec<Ino>>,
@@ -64,7 +64,7 @@ pub struct SimClient {
     pub n: usize,
     /// Its mount.
     pub client: Arc<MetaClient>,
-    /// What answers its operations: the mount, or delegations around it.
+    /// What serves its operations: the mount, or delegations around it.
     pub meta: Arc<dyn Meta>,
     /// All partitions exchange names and leave whiteouts: they have the feature level for it.
     pub exchanges: bool,
@@ -142,7 +142,7 @@ impl SimClient {
         result
     }
 
-    /// Returns when the last try began, and its answer. If there is no room, it tries again under a new id until there
+    /// Returns when the last try began, and its reply. If there is no room, it tries again under a new id until there
     /// is: a refusal must mean that nothing was done.
     async fn send(&mut self, write: &Write) -> (u64, FsResult<WriteReply>) {
         self.leased.clear(); // its own changes do not wait for them
@@ -164,9 +164,9 @@ impl SimClient {
     /// Makes and records a mutation of names.
     pub async fn write(&mut self, write: Write) -> FsResult<WriteReply> {
         let (from, result) = self.send(&write).await;
-        if let Write::Recall(recall) = &write {
+        if let Write::Untrash(untrash) = &write {
             // The model has no trash: to it a file that comes back is a new one.
-            if let (Some((dir, to)), Ok(WriteReply::Linked { attr, parent })) = (&recall.to, &result) {
+            if let (Some((dir, to)), Ok(WriteReply::Linked { attr, parent })) = (&untrash.to, &result) {
                 let made = WriteReply::Created { attr: *attr, existed: false, parent: *parent };
                 self.record(from, What::Write(create(*dir, &to.to_string(), NewNode::File), Ok(made)));
             }
@@ -203,7 +203,7 @@ impl SimClient {
         lock(&self.book.events).push(Event { client: self.n, from, to, what });
     }
 
-    /// Looks a name up and records the answer.
+    /// Looks a name up and records the reply.
     pub async fn lookup(&mut self, parent: Ino, text: &str) -> Result<Option<Ino>, String> {
         let from = self.begin();
         let key = (parent, text.to_owned());
@@ -241,7 +241,7 @@ impl SimClient {
         Ok(())
     }
 
-    /// Lists a directory and records the answer.
+    /// Lists a directory and records the reply.
     pub async fn list(&mut self, ino: Ino) -> Result<BTreeMap<Vec<u8>, (u64, FileKind)>, String> {
         let from = self.begin();
         let all = match self.meta.read(Read::ReadDir { ino, after: 0, limit: 1000, plus: false }).await {
@@ -362,7 +362,7 @@ impl SimClient {
                 let ino = attr.ino;
                 self.links.insert(ino, 1);
                 self.own.insert(at, ino);
-                // The partition takes a new file for open. Its leader has to ask the client to learn that it is not.
+                // The partition takes a new file for open. Its leader has to query the client to learn that it is not.
                 Ok(())
             }
             (Err(FsError::Exists), Some(_)) => Ok(()),

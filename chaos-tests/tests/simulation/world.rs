@@ -14,9 +14,9 @@ use crate::sim::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use fusefs_meta_client::{Components as ClientParts, Holders, MasterClient, MetaClient};
+use fusefs_meta_client::{Components as ClientParts, MasterClient, MetaClient, SessionListener};
 use fusefs_meta_state::{LEVEL, Partition};
-use fusefs_metanode::{Metanode, MetanodeComponents, MetanodeSettings, NodeIdentity, Planted};
+use fusefs_metanode::{Injected, Metanode, MetanodeComponents, MetanodeSettings, NodeIdentity};
 use fusefs_raft_host::{
     Disk, MemNet, MemNetSettings, NetError, PeerHandler, PeerNet, PeerReply, PeerRequest, SimDisk, Timers,
 };
@@ -103,9 +103,8 @@ pub struct World {
     /// Objects.
     pub store: Arc<SimStore>,
     seed: u64,
-    planted: Planted,
+    injected: Injected,
     checkpoint_bytes: u64,
-    delegation_timeout_ms: u64,
     machines: Mutex<BTreeMap<usize, SimNode>>,
     start: Instant,
     healed: Mutex<Option<Instant>>,
@@ -114,7 +113,7 @@ pub struct World {
 /// A mount that never keeps a file open for longer than it takes to create it.
 pub(super) struct NothingOpen;
 
-impl Holders for NothingOpen {
+impl SessionListener for NothingOpen {
     fn holds(&self, _: Ino) -> bool {
         false
     }
@@ -126,7 +125,7 @@ impl Holders for NothingOpen {
 impl World {
     /// Starts the nodes and creates the volume, without any fault.
     pub async fn new(plan: &SimPlan) -> Result<Arc<World>, String> {
-        let (seed, planted) = (plan.seed, plan.planted);
+        let (seed, injected) = (plan.seed, plan.injected);
         let (start, rng) = (Instant::now(), SimRng::new(seed ^ 0x0c10_c000));
         let machine = |n: usize| {
             let clock = SimClock::new(start, rng.below(SKEW_NS));
@@ -140,9 +139,8 @@ impl World {
             net,
             raft: MemNet::new(seed ^ 0x4af7, MemNetSettings::default()),
             seed,
-            planted,
+            injected,
             checkpoint_bytes: if plan.grown { GROWN_CHECKPOINT_BYTES } else { CHECKPOINT_BYTES },
-            delegation_timeout_ms: plan.delegation_timeout_ms,
             machines: Mutex::new((0..NODES).map(machine).collect()),
             start,
             healed: Mutex::new(None),
@@ -154,7 +152,7 @@ impl World {
         world.net.master.publish(VolumeMap { volume: VOLUME, generation: 1, partitions });
         for p in 1..=PARTITIONS {
             for n in 0..NODES {
-                world.order(n, NodeCall::CreateReplica(replica(p, n))).await?;
+                world.command(n, NodeCall::CreateReplica(replica(p, n))).await?;
             }
         }
         for p in 1..=PARTITIONS {
@@ -171,7 +169,7 @@ impl World {
             let machine = machines.get_mut(&node).ok_or("no such machine")?;
             machine.starts += 1;
             if machine.disk.simulated() >= Some(HANGS) {
-                machine.disk.heal(); // no process starts from a disk that does not answer
+                machine.disk.heal(); // no process starts from a disk that does not respond
             }
             (machine.id, machine.disk.clone(), machine.clock.clone(), machine.starts)
         };
@@ -182,8 +180,7 @@ impl World {
             log_segment_bytes: 256 << 10,
             checkpoint_bytes: self.checkpoint_bytes,
             object_grace_ms: GRACE.as_millis() as u64,
-            delegation_timeout_ms: self.delegation_timeout_ms,
-            planted: packing_early(self.planted).into(),
+            injected: packing_early(self.injected).into(),
             ..MetanodeSettings::new("")
         };
         let transport = self.net.endpoint(Who::Node(node), life.clone());
@@ -259,7 +256,6 @@ impl World {
             ("fusefs_read_lease_bypasses_total{", "changes that bypassed a read lease"),
             ("fusefs_opened_ahead_total{", "files opened ahead"),
             ("fusefs_call_backs_total{", "directories called back"),
-            ("fusefs_delegations_revoked_total{", "delegations revoked"),
         ] {
             let lines = metrics.lines().filter(|line| line.starts_with(metric));
             self.net.counts.more(what, lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum());
@@ -267,7 +263,7 @@ impl World {
     }
 
     /// Loses a node's disk and the power of its machine. Another, empty node starts at the same address. With
-    /// `amnesia`, a planted bug, the same node starts again, and votes without memory.
+    /// `amnesia`, an injected bug, the same node starts again, and votes without memory.
     pub async fn lose(&self, node: usize, amnesia: bool) -> Result<(), String> {
         self.kill(node, Some(0));
         if let Some(machine) = lock(&self.machines).get_mut(&node) {
@@ -277,7 +273,7 @@ impl World {
         }
         self.boot(node).await?;
         for p in (1..=PARTITIONS).filter(|_| amnesia) {
-            self.order(node, NodeCall::CreateReplica(replica(p, node))).await?;
+            self.command(node, NodeCall::CreateReplica(replica(p, node))).await?;
         }
         Ok(())
     }
@@ -288,7 +284,7 @@ impl World {
     }
 
     /// Sends a node an order of the masters.
-    pub async fn order(&self, node: usize, call: NodeCall) -> Result<NodeReply, String> {
+    pub async fn command(&self, node: usize, call: NodeCall) -> Result<NodeReply, String> {
         let live = self.net.nodes.live(node).ok_or("the node is down")?;
         let envelope = Envelope { cluster: CLUSTER, volume: VOLUME, deadline_ms: 5_000, ..Envelope::default() };
         live.core.call(envelope, call).await.map_err(|r| format!("node {node}: {:?}", r.error))
@@ -298,7 +294,12 @@ impl World {
     pub async fn raise(&self) -> Result<(), String> {
         for p in (1..=PARTITIONS).map(PartitionId) {
             let raise = NodeCall::Command(p, Internal::SetLevel { level: LEVEL });
-            self.order(self.leader(p).await?, raise).await?;
+            // A new leader serves nothing until it has raised its partition to the floor.
+            let mut tries = 0..100;
+            while let Err(why) = self.command(self.leader(p).await?, raise.clone()).await {
+                tries.next().ok_or(why)?;
+                pause_ms(20).await;
+            }
         }
         Ok(())
     }
@@ -328,9 +329,9 @@ impl World {
     }
 
     /// Opens a session.
-    pub async fn mount_with(&self, n: usize, holders: Arc<dyn Holders>) -> Result<Arc<MetaClient>, String> {
+    pub async fn mount_with(&self, n: usize, listener: Arc<dyn SessionListener>) -> Result<Arc<MetaClient>, String> {
         let (client, _) = self.connect(n).await?;
-        client.set_holders(holders);
+        client.set_listener(listener);
         Ok(client)
     }
 
@@ -358,7 +359,7 @@ impl World {
         Ok((client, clock))
     }
 
-    /// The masters fence a session. When this returns, they have told every partition that knows it.
+    /// The masters fence a session. When this returns, they have notified every partition that knows it.
     pub async fn fence(&self, session: SessionId) -> Result<(), String> {
         let fenced = self.net.ask_masters(&MasterCall::RevokeSession(session)).await;
         fenced.map(drop).map_err(|r| format!("a session cannot be ended: {}", r.message))

@@ -1,4 +1,4 @@
-//! The data path of a real mount, for the time in which the wire to the store is cut.
+//! The data path of a real mount, for the time in which the link to the store is broken.
 
 use crate::sim::{
     env::{SimClock, pause_ms},

@@ -131,6 +131,7 @@ impl BudgetRig {
 }
 
 #[test]
+#[ignore = "full: fills a disk with small files"]
 fn volumes_of_small_files_fit_a_disk_that_could_not_hold_them_inline() -> Result<()> {
     let full = wanted("FUSEFS_VOLUME_MIB")?;
     let (volumes, mib, disk, settings) = full.map_or((4, 10, DISK, SMALL_LOG), |mib| (20, mib, 1536 * MIB, ""));
@@ -156,6 +157,7 @@ fn volumes_of_small_files_fit_a_disk_that_could_not_hold_them_inline() -> Result
 }
 
 #[test]
+#[ignore = "full: fills a disk with small files"]
 fn packing_frees_a_disk_that_small_files_have_filled() -> Result<()> {
     const DATA_MIB: u64 = 20;
     /// What neither the blob store nor the checkpoints reclaim.

@@ -2,7 +2,10 @@
 
 use super::*;
 use crate::delegations::own_directory;
-use fusefs_chaos_tests::tree::{differences, manifest};
+use fusefs_chaos_tests::{
+    stack::cache_space,
+    tree::{differences, manifest},
+};
 
 /// Sizes of files whose data is inline, staged, and in objects.
 const SIZES: [usize; 3] = [3_000, 100_000, 5_000_000];
@@ -110,9 +113,8 @@ fn names_and_attributes_survive_a_kill_and_show_on_another_mount() -> Result<()>
 fn a_warm_disk_cache_serves_reads_after_a_kill_while_the_store_is_down() -> Result<()> {
     let (mut stack, data) = (two_mounts(SINGLE, "")?, random(1, 6 << 20));
     fs::write(stack.at(0).join("large"), &data)?;
-    // A cache takes nothing on a disk that is five sixths full, as this machine's may be.
-    let memory = tempfile::tempdir_in("/dev/shm")?;
-    let cache = memory.path().join("cache").display().to_string();
+    let space = cache_space()?;
+    let cache = space.path().join("cache").display().to_string();
     let reader = stack.mount("work", &["--cache-dir", &cache])?;
     run(&stack, &format!("warm {}", stack.at(reader).display()))?;
     kill_client(&stack, reader)?;

@@ -144,16 +144,14 @@ fn a_failed_mount_leaves_the_journal_alone() -> Result<()> {
 /// Checks: SEMANTICS journal-replay.
 #[test]
 fn a_dead_mounts_bytes_never_replace_what_another_mount_wrote_since() -> Result<()> {
-    // The living mount has to outwait the dead one's delegation.
-    let mut all = Remounts::start_with(&["two"], &[("FUSEFS_DELEGATION_TIMEOUT_MS", "10000")])?;
+    let mut all = Remounts::start(&["two"])?;
     let (a, b, c) = (all.point("a")?, all.point("b")?, all.point("c")?);
-    all.mount("two", &a, &[])?;
+    all.mount("two", &a, &["--no-delegations"])?; // a wait for its directory would evict it
     all.mount("two", &b, &[])?;
     let files = all.write_open(&a, FILES, 1)?;
     all.kill(&a)?;
     drop(files);
     all.gate.set(GateMode::Open);
-    eventually(SOON * 2, || Ok(fs::metadata(b.join("b")).is_ok()))?; // the dead mount had the directory for itself
     let mut newer = fs::File::create(b.join("b"))?;
     newer.write_all(&content("b", 2))?;
     newer.sync_all()?;

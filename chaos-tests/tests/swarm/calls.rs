@@ -96,11 +96,6 @@ impl Call {
         };
         outcome.map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(0)))
     }
-
-    /// The second path of a call that has two.
-    pub fn target(&self) -> Option<&str> {
-        if let Call::Rename(to) | Call::Link(to) = self { Some(to) } else { None }
-    }
 }
 
 pub fn describe(found: &fs::Metadata) -> Answer {

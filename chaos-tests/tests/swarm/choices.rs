@@ -38,6 +38,7 @@ choices! {
         Spilled 50, Paged 50, Bursts 50, Replicated 50, FarStore 40, FarMetanodes 30, Trash 40, Quotas 40, Backups 50,
         ExactNames 25, CloseJournal 50, NoDelegations 25, DiskCache 30, LastRelease 20, EagerLeases 60,
         LocalLocks 40, NodeCache 60, Encrypted 55, Compressed 50, Imported 70, NarrowLeases 80, InlineBudget 60,
+        SkewedClocks 60,
     }
     Size { Inline 80, Staged 50, Large 40 }
     Idiom {
@@ -45,7 +46,7 @@ choices! {
         Mapping 50, Overwrite 60, ListAndStat 70, PollForName 70, ShipLogs 80,
         ShareLog 60, RemakeDirectory 60,
     }
-    Race { Queue 80, Replace 50, Counter 25, Scan 60, Follow 50 }
+    Race { Queue 80, Replace 50, Counter 25, Scan 60, Follow 50, WalDatabase 40 }
     Event {
         FullDisk 40,
         KillClient 80, KillKeeper 25, KillSupervisor 25, KillMetanode 40, KillMaster 30, PauseMount 35,

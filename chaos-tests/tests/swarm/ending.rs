@@ -17,7 +17,7 @@ const QUIET: Duration = Duration::from_secs(3);
 impl SwarmWorld {
     pub fn end(&mut self) -> Result<()> {
         self.compare()?;
-        let wrong = self.stack.answered_otherwise();
+        let wrong = self.stack.differing_replies();
         ensure!(wrong.is_empty(), "{wrong:#?}");
         for (name, want) in std::mem::take(&mut self.snapshots) {
             self.check_clone(&name, &want)?;

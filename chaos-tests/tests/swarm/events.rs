@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     backup::{PointMount, ends_with, json, lose_all_disks, url},
-    eviction::{Application, TAKE_LOCK, is_stale},
+    eviction::Application,
     strict_buckets::{DEMANDS_MD5, DEMANDS_SSE},
 };
 use anyhow::{Context, Result, ensure};
@@ -117,9 +117,8 @@ impl SwarmWorld {
             // The third mount may be of a release that overwrites newer data.
             Event::LateReplay => self.replay_late(seat % 2)?,
             Event::FullDisk => self.fill_disk(server, seat)?,
-            Event::Eviction if self.seats[1].has_local_locks => self.evict(0, rng.chance(30))?,
             // The third mount is the standby.
-            Event::Eviction => self.evict(seat % 2, rng.chance(30))?,
+            Event::Eviction => self.interrupt_holder(if self.seats[1].has_local_locks { 0 } else { seat % 2 }, rng)?,
         }
         self.tally.note(event, times);
         Ok(())
@@ -129,42 +128,13 @@ impl SwarmWorld {
     fn kill_without_token(&self, seat: usize, rng: &mut Rng) -> Result<()> {
         let (mount, file) = (&self.stack.clients[self.first_client + seat], self.token_file(seat));
         let made = json(&self.stack, "token create swarm --role volume --volume work")?;
-        replace(&file, made["secret"].as_str().context("no secret")?)?;
+        // In this order, or the session could adopt the token and be suspended.
         self.run(&format!("token revoke {}", made["token"].as_str().context("no ID")?))?;
+        replace(&file, made["secret"].as_str().context("no secret")?)?;
         let upgrade = self.run(&format!("upgrade {}", mount.mountpoint.display()));
         ensure!(upgrade.is_err_and(|error| error.to_string().contains("was revoked")), "the token still counts");
         kill_client(mount, rng)?;
         replace(&file, &fs::read_to_string(self.stack.dir.token_file())?)
-    }
-
-    /// A machine with a lock sleeps or dies until another has that lock. Then its mount plays on.
-    fn evict(&mut self, seat: usize, dies: bool) -> Result<()> {
-        self.compare()?;
-        self.run("volume set work --evict-after 30s")?;
-        let (client, root) = (self.first_client + seat, self.seats[seat].root.clone());
-        let program = |seat: usize| Application::start(&self.stack.at(self.first_client + seat).join("top"));
-        let (mut holder, mut standby, frozen) = (program(seat)?, program(2)?, self.stack.clients[client].serving()?);
-        holder.does(&format!("{TAKE_LOCK}; fsync(lock)"))?;
-        standby.does("lock = open('lock', O_RDWR)")?;
-        if dies {
-            crate::delegations::burst(&root)?;
-            fs::File::open(&root)?.sync_all()?;
-        }
-        MountedClient::signal(&frozen, Signal::SIGSTOP)?;
-        eventually(SOON, || Ok(standby.tries("flock(lock, LOCK_EX | LOCK_NB)")? == "ok")).context("no eviction")?;
-        if dies {
-            ensure!(self.stack.clients[client].kill());
-            self.stack.clients[client].start()?;
-        } else {
-            MountedClient::signal(&frozen, Signal::SIGCONT)?;
-            ensure!(holder.tries("write(lock, b'late')")? == "ESTALE" && is_stale(&root), "the holder goes on");
-        }
-        drop(holder);
-        self.seats[seat].was_restarted = true;
-        eventually(SOON, || Ok(!is_stale(&root))).context("the mount does not recover")?;
-        standby.does("assert not read(lock, 9); close(lock)")?;
-        self.run("volume set work --evict-after off")?;
-        self.compare().map(drop)
     }
 
     /// A mount is killed with unwritten data of two files. Another mount overwrites one before the journal is replayed.

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::mount::{page_cache::store_mapped, sizes::copied};
 use anyhow::{Context, Result, ensure};
-use fusefs_chaos_tests::replay::{Rng, nemesis::pause, now_ns};
+use fusefs_chaos_tests::replay::{Rng, now_ns};
 use fusefs_types::limits::{INLINE_COMMIT_BYTES_MAX, STAGE_UP_TO_BYTES};
 use std::{
     collections::VecDeque,
@@ -86,12 +86,7 @@ impl Player {
     /// Makes and judges one call. True: it has succeeded.
     fn call(&mut self, path: &str, call: Call) -> Result<bool> {
         self.hand_over()?;
-        while let Some(wait) = self.oracle.undefined_for(&self.seat, path, &call) {
-            if self.rng.chance(97) {
-                return Ok(false);
-            }
-            pause(wait);
-        }
+        self.oracle.expire();
         let defers = self.seat.closes_early && matches!(call, Call::Write(..));
         let has_succeeded = self.call_now(path, call)?;
         if defers && has_succeeded && self.rng.chance(50) {

@@ -1,15 +1,15 @@
-//! The right answers: those of a local directory, and what docs/SEMANTICS.md allows besides.
+//! The correct results: those of a local directory, and what docs/SEMANTICS.md allows besides.
 
-use super::calls::{Answer, Call, FILLER, Outcome, Writing, describe};
+use super::calls::{Answer, Call, FILLER, Outcome, describe};
 use anyhow::{Result, ensure};
 use fusefs_chaos_tests::replay::now_ns;
 use nix::errno::Errno;
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    time::{Duration, SystemTime},
+    time::SystemTime,
 };
 
 /// `--attr-validity`, and the kernel's rounding of it.
@@ -22,7 +22,7 @@ const RELEASE_NS: u64 = 500_000_000;
 pub struct Seat {
     pub number: usize,
     pub root: PathBuf,
-    pub has_exact_names: bool,
+    pub is_last_release: bool,
     /// Other mounts see a closed file only after an fsync of it or of a directory.
     pub closes_early: bool,
     /// Its locks exclude no other mount.
@@ -36,7 +36,6 @@ type Identity = (u64, Option<SystemTime>);
 #[derive(Clone, PartialEq)]
 struct Known {
     id: Identity,
-    has_links: bool,
     stat: Answer,
 }
 
@@ -116,8 +115,7 @@ impl Oracle {
         paths_in(local, Path::new(""), &mut paths)?;
         let look = |path: String| {
             let found = fs::metadata(local.join(&path))?;
-            let (id, has_links) = ((found.ino(), found.created().ok()), found.is_file() && found.nlink() > 1);
-            Ok((path, Known { id, has_links, stat: describe(&found) }))
+            Ok((path, Known { id: (found.ino(), found.created().ok()), stat: describe(&found) }))
         };
         paths.into_iter().map(look).collect()
     }
@@ -128,23 +126,6 @@ impl Oracle {
 
     fn states(&self) -> impl Iterator<Item = &Paths> {
         self.past.iter().map(|past| &past.paths).chain([&self.now])
-    }
-
-    /// The inodes to which this mount may resolve a path.
-    fn inodes(&self, seat: &Seat, path: &str) -> BTreeSet<Identity> {
-        let lags = !seat.has_exact_names && self.last_foreign(seat, path).is_some();
-        let states = self.states().skip(if lags { 0 } else { self.past.len() });
-        states.filter_map(|paths| Some(paths.get(path)?.id)).collect()
-    }
-
-    /// Those of them that the path has lost.
-    fn former(&self, seat: &Seat, path: &str) -> BTreeSet<Identity> {
-        self.inodes(seat, path).into_iter().filter(|id| self.now.get(path).is_none_or(|k| k.id != *id)).collect()
-    }
-
-    /// All recent versions of these inodes, under whatever name.
-    fn versions(&self, inodes: BTreeSet<Identity>) -> impl Iterator<Item = &Known> {
-        self.states().flat_map(Paths::values).filter(move |known| inodes.contains(&known.id))
     }
 
     /// When another mount last changed a file of this stem, within the validity.
@@ -159,37 +140,22 @@ impl Oracle {
         self.past.iter_mut().filter(|past| past.ended >= since).for_each(|past| past.ended = now);
     }
 
-    /// To be asked before each call: for how long SEMANTICS leaves open which file it would reach.
-    pub fn undefined_for(&mut self, seat: &Seat, path: &str, call: &Call) -> Option<Duration> {
+    /// To be called before each call: forgets the attributes that no cache may have any more.
+    pub fn expire(&mut self) {
         let now = now_ns();
         self.past.retain(|past| now < past.ended + VALIDITY_NS);
-        let changed = self.last_foreign(seat, path)?;
-        let former = |path: &str| self.former(seat, path);
-        let dir_lags = path.rsplit_once('/').is_some_and(|(dir, _)| !former(dir).is_empty());
-        let is_undefined = match call {
-            Call::Read | Call::Write(..) | Call::Truncate(_) | Call::Link(_) => {
-                self.versions(former(path)).any(|k| k.has_links)
-            }
-            // Linux may take the two names for hard links.
-            Call::Rename(to) => !self.inodes(seat, path).is_disjoint(&self.inodes(seat, to)),
-            _ => false,
-        };
-        (dir_lags || is_undefined).then(|| Duration::from_nanos(changed + VALIDITY_NS - now))
     }
 
-    /// Whether SEMANTICS allows this answer, which has no effect, whatever a local directory says.
+    /// Whether SEMANTICS allows this result, which has no effect, whatever a local directory says. Only attributes may
+    /// be old, and they are those of the inode that has the name now.
     fn allows(&self, seat: &Seat, path: &str, call: &Call, outcome: &Outcome) -> bool {
-        match (call, outcome) {
-            (Call::Stat, Ok(stat)) if self.last_foreign(seat, path).is_some() => {
-                let (inodes, former) = (self.inodes(seat, path), self.former(seat, path));
+        match (call, outcome, self.now.get(path)) {
+            (Call::Stat, Ok(stat), Some(Known { id, .. })) if self.last_foreign(seat, path).is_some() => {
                 let mut written = self.past.iter().filter_map(|past| past.written.as_ref());
-                written.any(|(at, id)| former.contains(id) || at == path && inodes.contains(id))
-                    || self.versions(inodes).any(|known| known.stat == *stat)
+                written.any(|(at, file)| at == path && file == id)
+                    || self.states().flat_map(Paths::values).any(|known| known.id == *id && known.stat == *stat)
             }
-            (Call::Write(Writing::Exclusive, _) | Call::Mkdir | Call::Link(_), Err(Errno::EEXIST)) => {
-                !self.inodes(seat, call.target().unwrap_or(path)).is_empty()
-            }
-            (Call::TryLock(_), Err(Errno::EAGAIN)) => self.is_disturbed,
+            (Call::TryLock(_), Err(Errno::EAGAIN), _) => self.is_disturbed,
             _ => false,
         }
     }
@@ -223,27 +189,29 @@ impl Oracle {
 }
 
 #[test]
-fn the_oracle_allows_old_attributes_but_no_old_bytes_and_no_false_absence() -> Result<()> {
+fn the_oracle_allows_old_attributes_but_no_old_bytes_and_no_old_names() -> Result<()> {
     let dir = tempfile::tempdir()?;
     fs::create_dir(dir.path().join("a"))?;
     fs::write(dir.path().join("a/f"), "old")?;
     let (mut oracle, [a, b]) = (Oracle::new(dir.path())?, [0, 1].map(|number| Seat { number, ..Seat::default() }));
     let [bytes, stat] = [Call::Read, Call::Stat].map(|call| call.run(dir.path(), "a/f", false));
     oracle.judge(&a, ("a/f", &Call::Rename("a/f.1".into())), 0, &Ok(Answer::Done))?;
-    oracle.judge(&b, ("a/f", &Call::Stat), 0, &stat)?;
-    let exact = Seat { has_exact_names: true, ..b.clone() };
+    oracle.past.push_back(Past { paths: oracle.now.clone(), ended: 0, by: (0, 'f'), written: None });
+    fs::write(dir.path().join("a/f.1"), "longer")?;
+    oracle.now = Oracle::look(dir.path())?;
+    oracle.judge(&b, ("a/f.1", &Call::Stat), 0, &stat)?;
     for (seat, path, call, wrong) in [
         (&a, "a/f", Call::Stat, stat.clone()),
-        (&exact, "a/f", Call::Stat, stat.clone()),
+        (&b, "a/f", Call::Stat, stat.clone()),
         (&b, "a/f", Call::Read, bytes),
         (&b, "a/f.1", Call::Stat, Err(Errno::ENOENT)),
         (&b, "a/f.1", Call::Stat, Ok(Answer::File { len: 0 })),
-        (&b, "a/g", Call::Mkdir, Err(Errno::EEXIST)),
+        (&b, "a/f", Call::Mkdir, Err(Errno::EEXIST)),
     ] {
         ensure!(oracle.judge(seat, (path, &call), 0, &wrong).is_err(), "{call:?} of {path}: {wrong:?} passes");
     }
     oracle.past.iter_mut().for_each(|past| past.ended = 0);
-    ensure!(oracle.undefined_for(&b, "a/f", &Call::Stat).is_none());
-    ensure!(oracle.judge(&b, ("a/f", &Call::Stat), 0, &stat).is_err(), "a name outlives its validity");
+    oracle.expire();
+    ensure!(oracle.judge(&b, ("a/f.1", &Call::Stat), 0, &stat).is_err(), "attributes outlive their validity");
     Ok(())
 }

@@ -6,13 +6,14 @@ use super::{
     oracle::Seat,
 };
 use anyhow::{Context, Result, ensure};
-use fusefs_chaos_tests::replay::nemesis::pause;
+use fusefs_chaos_tests::{replay::nemesis::pause, shell::sh};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeSet,
     fs::{self, File},
     io::{ErrorKind, Read},
     path::{Path, PathBuf},
+    process::Command,
     sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     time::Duration,
 };
@@ -58,7 +59,7 @@ pub struct Contest {
     leader: usize,
     /// Bytes of each version of the replaced file.
     len: usize,
-    /// Jobs made, versions saved or counts added.
+    /// Jobs made, versions saved, counts added or rows committed.
     made: AtomicU64,
     claimed: Mutex<BTreeSet<String>>,
 }
@@ -72,6 +73,9 @@ impl Contest {
         write(&contest.path(leader, "log"), Writing::Exclusive, b"", true)?;
         write(&contest.path(leader, "lock"), Writing::Exclusive, b"", true)?;
         (0..contest.states()).try_for_each(|id| contest.save(leader, id))?;
+        if race == Race::WalDatabase {
+            sh(&contest.path(leader, ""), "sqlite3", &["db", "PRAGMA journal_mode = WAL", "CREATE TABLE t(n)"])?;
+        }
         Ok(contest)
     }
 
@@ -90,17 +94,20 @@ impl Contest {
                     self.made.store(next, SeqCst);
                     continue;
                 }
-                Race::Queue if leads => {}
+                Race::Queue if leads || seat.is_last_release => {} // its exact mode lets two mounts claim one job
                 Race::Queue => self.claim_all(seat)?,
                 Race::Replace if leads => self.save(seat, next).context("saving")?,
                 Race::Scan if leads => self.save(seat, next).map(|()| pause(SCAN_PAUSE)).context("saving")?,
                 Race::Scan => self.scan(seat).context("scanning")?,
                 Race::Replace => self.load(seat).context("loading")?,
                 Race::Follow if leads => self.log(seat, next).context("logging")?,
-                Race::Follow if seat.number == 2 => {} // it may run the last release, which shows zeroes
+                Race::Follow if seat.is_last_release => {} // it shows zeroes
                 Race::Follow => self.follow(seat).context("following")?,
                 Race::Counter if seat.has_local_locks => {}
                 Race::Counter => self.count(seat).context("counting")?,
+                // The last release does not report its stores.
+                Race::WalDatabase if seat.has_local_locks || seat.is_last_release => {}
+                Race::WalDatabase => _ = self.insert_row(seat).context("inserting")?,
             }
             pause(BREATH);
         }
@@ -197,6 +204,22 @@ impl Contest {
         publish(seat, &path, Writing::Truncating, (right + 1).to_string().as_bytes())
     }
 
+    /// Opens the database, commits a row and returns its number. None: another mount has kept the database meanwhile.
+    fn insert_row(&self, seat: &Seat) -> Result<Option<u64>> {
+        const REFUSALS: [i32; 2] = [5, 15]; // SQLITE_BUSY and SQLITE_PROTOCOL
+        let least = self.made.load(SeqCst) + 1;
+        let insert = ["db", "INSERT INTO t VALUES (1) RETURNING rowid"];
+        let out = Command::new("sqlite3").args(insert).current_dir(self.path(seat, "")).output()?;
+        if out.status.code().is_some_and(|code| REFUSALS.contains(&code)) {
+            return Ok(None);
+        }
+        ensure!(out.status.success(), "{}: {}", out.status, String::from_utf8_lossy(&out.stderr));
+        self.made.fetch_add(1, SeqCst);
+        let row = String::from_utf8(out.stdout)?.trim().parse()?;
+        ensure!(row >= least, "row {row} follows {} committed rows", least - 1);
+        Ok(Some(row))
+    }
+
     /// After all parts have ended. Returns how much was made.
     pub fn finish(&self, seat: &Seat) -> Result<u64> {
         let made = self.made.load(SeqCst);
@@ -210,6 +233,10 @@ impl Contest {
             Race::Scan => self.scan(seat)?,
             Race::Counter => self.count(seat)?,
             Race::Follow => self.follow(seat)?,
+            Race::WalDatabase => {
+                let row = self.insert_row(seat)?;
+                ensure!(row == Some(made + 1), "row {row:?} follows {made} committed rows");
+            }
         }
         Ok(made)
     }

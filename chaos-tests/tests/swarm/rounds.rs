@@ -22,7 +22,7 @@ use std::{
 };
 
 /// Races of a seed, at most.
-pub const RACES_MAX: usize = 29;
+pub const RACES_MAX: usize = 30;
 /// Further queues while a client is killed. Each has one create in flight, which the kill may hit.
 const MORE_QUEUES: usize = 3;
 /// Rounds without an event, for seeds with events and for those without.
@@ -72,6 +72,9 @@ fn all_rounds(world: &mut SwarmWorld, player: &mut Player, choices: &Choices, rn
         println!("  {:5.1} s: {title}", player.seconds());
         if world.has(Setup::InlineBudget) {
             world.exceed_inline_budget(round).context(title.clone())?;
+        }
+        if world.has(Setup::SkewedClocks) {
+            world.skew_clocks(round).context(title.clone())?;
         }
         let len = draw_data(rng, size).len.min(300_000);
         let begin = |race| Contest::new(race, numbers.next().context("too many races")?, &world.seats[seat], len);

@@ -16,10 +16,10 @@ use fusefs_chaos_tests::{
         proxy::{GateMode, TcpGate},
     },
     shell::sh,
-    stack::{Stack, eventually, program},
+    stack::{Stack, cache_space, eventually, program},
     wires::{Network, Wires},
 };
-use fusefs_local_cluster::Shape;
+use fusefs_local_cluster::{Shape, system::INJECTED_CLOCKS};
 use fusefs_types::limits::{RANGE_INOS, READDIR_ENTRIES_MAX};
 use std::{
     fs::{self, File},
@@ -32,14 +32,15 @@ use std::{
 pub const SOON: Duration = Duration::from_secs(120);
 /// The directory of a volume that is compared with the local one.
 pub const TREE: &str = "top/tree";
-const LAST_RELEASE: &str = "fusefs-c150cddf";
+const LAST_RELEASE: &str = "fusefs-b7cace5d";
 const NODE_CACHE: &str = "node-cache";
-/// Space returns within the run.
-const SHORT_GRACES: [(&str, &str); 4] = [
+/// Space returns, and the time for which a living machine is spared ends, within the run.
+const SHORT_GRACES: [(&str, &str); 5] = [
     ("FUSEFS_OBJECT_GRACE_MS", "1000"),
     ("FUSEFS_SWEEP_GRACE_MS", "1000"),
     ("FUSEFS_LEVEL_AFTER_MS", "1000"),
     ("FUSEFS_BACKUP_MS", "0"),
+    ("FUSEFS_DELEGATION_TIMEOUT_MS", "60000"),
 ];
 /// With these, a partition is crowded by [`BALLAST`] extended attributes of 60 kB.
 const SMALL_PARTITIONS: [(&str, &str); 2] = [("FUSEFS_MEMORY", "480000000"), ("FUSEFS_PARTITION_BYTES", "8000000")];
@@ -48,6 +49,7 @@ const BALLAST: usize = 1020;
 pub struct SwarmWorld {
     pub stack: Stack,
     pub gate: TcpGate,
+    caches: tempfile::TempDir,
     pub keys: KeyDir,
     /// Name of the master key.
     pub key: String,
@@ -107,6 +109,7 @@ impl SwarmWorld {
         let mut world = SwarmWorld {
             stack,
             gate,
+            caches: cache_space()?,
             keys,
             key,
             lake: None,
@@ -203,7 +206,7 @@ impl SwarmWorld {
 
     pub fn mount_all(&mut self) -> Result<()> {
         (self.first_client, self.seats) = (self.stack.clients.len(), Vec::new());
-        let [cache, node_cache] = ["cache", NODE_CACHE].map(|dir| self.stack.tmp().join(dir).display().to_string());
+        let [cache, node_cache] = ["cache", NODE_CACHE].map(|dir| self.caches.path().join(dir).display().to_string());
         for number in 0..3 {
             let token = self.token_file(number).display().to_string();
             fs::copy(self.stack.dir.token_file(), &token)?;
@@ -214,18 +217,22 @@ impl SwarmWorld {
                 Setup::DiskCache => vec!["--cache-dir", &cache],
                 Setup::NodeCache => vec!["--cache-dir", &node_cache],
                 Setup::LocalLocks => vec!["--local-locks"],
+                // The last release has exact names only with this option.
+                Setup::LastRelease if !has(Setup::ExactNames) => vec!["--exact-names"],
                 Setup::ExactNames => vec!["--exact-names"],
                 Setup::NoDelegations => vec!["--no-delegations"],
                 _ => Vec::new(),
             }));
             self.stack.mount_group = has(Setup::FarMetanodes).then_some(FAR_GROUP);
             self.stack.mount_program = has(Setup::LastRelease).then(|| LAST_RELEASE.into());
-            let client = self.stack.mount_supervised("work", &options, &[])?;
+            let clocks = self.stack.tmp().display().to_string();
+            let env = Vec::from_iter(self.has(Setup::SkewedClocks).then_some((INJECTED_CLOCKS, &*clocks)));
+            let client = self.stack.mount_supervised("work", &options, &env)?;
             self.stack.clients[client].serving()?;
             self.seats.push(Seat {
                 number,
                 root: self.stack.at(client).join(TREE),
-                has_exact_names: has(Setup::ExactNames),
+                is_last_release: has(Setup::LastRelease),
                 closes_early: has(Setup::CloseJournal),
                 has_local_locks: has(Setup::LocalLocks),
                 was_restarted: false,
@@ -237,7 +244,7 @@ impl SwarmWorld {
 
     /// Removes and empties the cache files of the third mount while it uses them, as a node plugin does at its limit.
     pub fn evict_node_cache(&mut self) -> Result<()> {
-        for entry in fs::read_dir(self.stack.tmp().join(NODE_CACHE))? {
+        for entry in fs::read_dir(self.caches.path().join(NODE_CACHE))? {
             let path = entry?.path();
             let Ok(file) = File::options().write(true).open(&path) else { continue }; // the mount has removed it
             if path.extension().is_some() && file.metadata()?.len() > 0 && fs::remove_file(&path).is_ok() {

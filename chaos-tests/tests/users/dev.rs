@@ -1,6 +1,6 @@
 //! The mount of `fusefs dev` under kills, for root and for an ordinary user.
 
-use super::{SOON, stop};
+use super::{SOON, privacy, stop};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     stack::eventually,
@@ -151,6 +151,23 @@ fn the_same_command_resumes(d: &Developer<'_>, args: &[&str]) -> Result<()> {
     let dev = d.dev(args)?;
     d.holds("one two")?;
     stop(dev).map(drop)
+}
+
+/// Checks: SEMANTICS authentication.
+#[test]
+fn the_mount_of_a_killed_dev_sends_nothing_to_another_user_on_its_port() -> Result<()> {
+    as_user(|d| {
+        let dev = d.dev(&["m"])?;
+        let (holder, said) = (d.holder()?, dev.said());
+        let master = said.split_once("http://").and_then(|(_, url)| url.split('/').next()).context("no address")?;
+        kill_command(dev)?;
+        let connections = privacy::received(d.user.uid + 1, master, |count| eventually(SOON, || Ok(count() >= 4)))?;
+        let dev = d.dev(&["m"])?;
+        d.release(holder)?;
+        stop(dev)?;
+        ensure!(privacy::has_sent_nothing(&connections), "{connections:?}");
+        Ok(())
+    })
 }
 
 #[test]

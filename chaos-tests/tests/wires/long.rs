@@ -28,7 +28,7 @@ const LEASE: Duration = Duration::from_secs(20);
 const HOUR_MS: i64 = 3_600_000;
 /// Metanodes that are killed one after the other.
 const KILLS: usize = 6;
-/// Files that are read while answers are spoiled: at `PACE` they last longer than the fault.
+/// Files that are read while responses are spoiled: at `PACE` they last longer than the fault.
 const COLD_FILES: usize = 150;
 /// What status says of a disk without room.
 const NO_ROOM: &str = "MiB are free for its data directory";
@@ -103,7 +103,7 @@ impl Faults<'_> {
         let (addr, begin) = (self.addr(master)?, now_ns());
         // Working mounts give masters nothing to write.
         let command = format!("'{}' store set-default main", self.stack.program().display());
-        self.planted(&self.disks, master, 300, || {
+        self.injected(&self.disks, master, 300, || {
             eventually(NAMED, || {
                 ensure!(self.shell.run(&command)?.1, "{command} fails");
                 Ok(self.status()?.lines().any(|line| line.contains(&addr) && line.contains("is slow")))
@@ -154,7 +154,7 @@ impl Faults<'_> {
     fn wrong_clock(&self, ms: i64, says: &str) -> Result<Seen> {
         let node = Metanode(self.busiest()?);
         let words = [&*self.addr(node)?, says];
-        self.planted(&self.clocks, node, ms, || {
+        self.injected(&self.clocks, node, ms, || {
             let named = self.lasts(&words, ALL, HELD)?;
             let text = http_get(words[0], "/metrics")?;
             let offset = text.lines().find_map(|line| line.strip_prefix("fusefs_clock_offset_seconds "));

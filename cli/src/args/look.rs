@@ -94,7 +94,7 @@ impl PathArgs {
     /// The mount's keeper knows with which options it was made.
     #[cfg(target_os = "linux")]
     fn of_mount(&self) -> Option<ClusterArgs> {
-        let point = crate::place::find(&self.path).ok()?.point;
+        let point = fusefs_admin::files::place::find(&self.path).ok()?.point;
         let spec = fusefs_mount_host::condition::local_mount(&point)?.spec;
         serde_json::from_slice::<super::MountArgs>(&spec).ok().map(|options| options.cluster)
     }

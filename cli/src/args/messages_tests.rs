@@ -9,7 +9,7 @@ use std::{
 };
 
 /// Folders whose texts people read.
-const PRODUCT: &[&str] = &["libs", "master", "metanode", "fuse-client", "csi-driver", "cli"];
+const PRODUCT: &[&str] = &["libs", "master", "metanode", "fuse-client", "csi-driver", "admin", "cli"];
 /// Flags of other programs in messages: docker's, cargo's, git's and mount's.
 const FOREIGN: &[&str] = &["device", "cap-add", "features", "release", "error-unmatch", "git-path", "short", "options"];
 /// What stands before a command that people are to type.

@@ -11,8 +11,9 @@ use std::path::{Path, PathBuf};
 const MIB_MAX: u64 = 1 << 20;
 
 /// Options of a mount.
+// A mount's record has all that release b7cace5d has, so the upgrade of an older mount fails and switches back. A later
+// option needs `#[serde(default)]`.
 #[derive(Debug, Clone, Args, Serialize, Deserialize)]
-#[serde(default)]
 #[command(next_help_heading = "Mount options")]
 pub struct MountOptions {
     /// Mount read-only.
@@ -84,9 +85,9 @@ pub struct MountOptions {
     #[arg(long, value_name = "MODE", value_parser = super::parse_mode)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub umask: Option<u16>,
-    /// Attribute and entry cache timeout.
+    /// Attribute cache timeout.
     ///
-    /// Changes by other clients become visible after at most this many milliseconds.
+    /// Other clients' changes of attributes become visible after at most this many milliseconds.
     #[arg(long, default_value_t = 1000, value_name = "MS", value_parser = quantity::millis)]
     pub attr_validity: u64,
     /// Inode cache size (default: 200000).
@@ -94,14 +95,14 @@ pub struct MountOptions {
     /// The defaults of --cache-inodes, --cache-mib and --write-buffer-mib are lower under a small cgroup memory limit.
     /// Values that do not fit within the limit are rejected.
     #[arg(long, value_name = "COUNT", value_parser = quantity::count)]
-    #[serde(skip_serializing_if = "Option::is_none")] // earlier versions want numbers
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub cache_inodes: Option<u64>,
     /// Read cache size in memory (default: 256).
     ///
     /// Without this option and without a memory limit, read-ahead may borrow up to a quarter of the available memory
     /// while a program reads a larger set of data in random order.
     #[arg(long, value_name = "MIB", value_parser = quantity::mib::<0, MIB_MAX>)]
-    #[serde(skip_serializing_if = "Option::is_none")] // earlier versions want numbers
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub cache_mib: Option<u64>,
     /// Cache file data in this local directory.
     ///
@@ -120,7 +121,7 @@ pub struct MountOptions {
     ///
     /// Holds data that is not yet in the object store. Writers block when it is full.
     #[arg(long, value_name = "MIB", value_parser = quantity::mib::<0, MIB_MAX>)]
-    #[serde(skip_serializing_if = "Option::is_none")] // earlier versions want numbers
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub write_buffer_mib: Option<u64>,
     /// FUSE request threads (default: one per CPU, 2 to 4).
     #[arg(long, default_value_t = default_readers(), hide_default_value = true, value_name = "N")]
@@ -145,8 +146,7 @@ pub struct MountOptions {
     /// Each operation then returns only when it is durable in the cluster. By default, a mount with a journal gets a
     /// delegation for directories that only it modifies, and acknowledges operations there immediately. A machine crash
     /// can then lose the latest operations, unless they were fsynced.
-    #[arg(long, overrides_with = "delegations")]
-    #[serde(default = "as_mounted_earlier")]
+    #[arg(long)]
     pub no_delegations: bool,
     /// Ask a metanode at every open and listing.
     ///
@@ -154,13 +154,9 @@ pub struct MountOptions {
     /// mount's changes then occasionally wait up to 0.3 s.
     #[arg(long)]
     pub no_read_leases: bool,
-    /// Enable delegations (default).
-    #[arg(long, overrides_with = "no_delegations", hide = true)]
-    pub delegations: bool,
-    /// Make other mounts' name changes visible immediately.
+    /// Let the kernel cache no directory name.
     ///
-    /// Applies to create, remove and rename. Each path component then costs a FUSE request, and a change by another
-    /// mount can wait up to 0.3 s for this mount.
+    /// Names then stay exact even if the kernel stalls a lookup, but each path component costs a FUSE request.
     #[arg(long)]
     pub exact_names: bool,
     /// Keep file locks within this mount.
@@ -193,11 +189,6 @@ pub struct MountOptions {
     /// Attach generation (set by the CSI driver).
     #[arg(long, default_value_t = 0, value_name = "N", hide = true)]
     pub attach_generation: u64,
-}
-
-/// A mount that an earlier version has made keeps its promises through an upgrade: no delegations unless it asked.
-fn as_mounted_earlier() -> bool {
-    true
 }
 
 /// Bytes of a disk cache whose size is not given.
@@ -349,7 +340,7 @@ pub struct SupervisionArgs {
     ///
     /// A parked journal holds the only copy of its data; its deletion is logged. Only days on which this user had a
     /// running mount count.
-    #[arg(long, default_value_t = 30, value_name = "DAYS", value_parser = quantity::days)]
+    #[arg(long, default_value_t = 0, value_name = "DAYS", value_parser = quantity::days)]
     pub keep_parked: u32,
     /// Request recovery method.
     ///

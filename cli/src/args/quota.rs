@@ -48,7 +48,6 @@ pub enum QuotaCommand {
     /// Remove the quota of a directory, user or group.
     ///
     /// The directory's contents then count toward the enclosing quota, if there is one.
-    #[command(alias = "rm")]
     Remove {
         /// User or group.
         #[command(flatten)]

@@ -4,13 +4,13 @@ use super::{
     Cli, CliCommand, ClusterArgs, JournalCommand, MasterCommand, NodeCommand, PartitionCommand, SessionCommand,
     SettledArgs, StoreCommand, TokenCommand, VolumeCommand, groups::with_grouped_help,
 };
-use crate::{misuse::Misuse, wires::speak};
+use crate::{misuse::Misuse, networking::speak};
 use anyhow::Result;
 use clap::{
     Command, CommandFactory, FromArgMatches,
     error::{ContextKind, ContextValue, ErrorKind},
 };
-use fusefs_wire::Wires;
+use fusefs_wire::Networking;
 use std::{ffi::OsString, io::Write};
 
 /// Reads the command line. None = it asked for help or the version, which is printed.
@@ -47,19 +47,19 @@ pub fn read(args: &[OsString]) -> Result<Option<Cli>> {
     {
         cluster.settle(&matches)?;
     }
-    if let Some(wires) = cli.command.wires() {
-        speak(wires);
+    if let Some(networking) = cli.command.networking() {
+        speak(networking);
     }
     Ok(Some(cli))
 }
 
 impl CliCommand {
     /// How the command speaks with a cluster: that depends on what lies beside its token.
-    fn wires(&mut self) -> Option<Wires> {
+    fn networking(&mut self) -> Option<Networking> {
         if let CliCommand::Mount(a) = self {
-            return Some(Wires::beside(a.credential_file(), a.cluster.insecure));
+            return Some(Networking::beside(a.credential_file(), a.cluster.insecure));
         }
-        self.cluster().map(|cluster| Wires::beside(cluster.token_file.as_deref(), cluster.insecure))
+        self.cluster().map(|cluster| Networking::beside(cluster.token_file.as_deref(), cluster.insecure))
     }
 
     /// How the command reaches a cluster; None = it does not.

@@ -3,7 +3,7 @@
 use super::{ClusterArgs, Output};
 use crate::misuse::Misuse;
 use clap::{Args, Subcommand};
-use fusefs_types::cluster::{StoreCoding, StoreRecord, StoreSse, StoreSts};
+use fusefs_types::cluster::{MountKeys, StoreCoding, StoreRecord, StoreSse, StoreSts};
 
 /// Where mounts get keys that open only the objects of their volume.
 #[derive(Debug, Args)]
@@ -19,9 +19,18 @@ pub struct VolumeKeysArgs {
     /// Empty means the store's own endpoint, or that of AWS.
     #[arg(long, default_value = "", value_name = "URL")]
     sts: String,
+    /// Give mounts credentials for the whole store.
+    #[arg(long, conflicts_with_all = ["role", "sts"])]
+    pub whole: bool,
 }
 
 impl VolumeKeysArgs {
+    /// The record with what the options ask for.
+    pub fn apply(&self, record: StoreRecord) -> StoreRecord {
+        let keys = if self.whole { Some(MountKeys::Whole) } else { self.given().map(MountKeys::Sts) };
+        record.asking_for_keys(keys.as_ref())
+    }
+
     /// None: nothing was said.
     pub fn given(&self) -> Option<StoreSts> {
         let sts = StoreSts { endpoint: self.sts.clone(), role: self.role.clone() };
@@ -166,9 +175,6 @@ pub enum StoreCommand {
         /// Keys of mounts.
         #[command(flatten)]
         keys: VolumeKeysArgs,
-        /// Give mounts credentials for the whole store again.
-        #[arg(long, conflicts_with_all = ["role", "sts"])]
-        whole: bool,
         /// Cluster.
         #[command(flatten)]
         cluster: ClusterArgs,
@@ -194,8 +200,8 @@ pub enum StoreCommand {
     },
     /// Correct the address of a store.
     ///
-    /// The new address must lead to the same objects, which is checked by the store's marker. Running mounts keep the
-    /// old one until `fusefs upgrade` restarts their clients.
+    /// The new address must lead to the same objects, which is checked by the store's marker. The command waits until
+    /// running mounts have followed, and names those that have not.
     SetAddress {
         /// Name.
         name: String,

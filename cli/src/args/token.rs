@@ -59,7 +59,7 @@ pub enum TokenCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// List unexpired tokens with their holders and roles.
+    /// List the tokens that are unexpired or in use.
     List {
         /// Cluster.
         #[command(flatten)]
@@ -70,7 +70,7 @@ pub enum TokenCommand {
     },
     /// Revoke a token.
     ///
-    /// Existing mounts that used it continue until their sessions end (`fusefs session end`).
+    /// Mounts that use it fail until their token file has a valid token, and then continue with their unsent data.
     Revoke {
         /// Token, as `fusefs token list` shows it.
         #[arg(value_parser = token)]

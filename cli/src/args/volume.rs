@@ -55,9 +55,10 @@ pub enum VolumeCommand {
         trash: u64,
         /// Evict a silent mount that blocks others after this time.
         ///
-        /// It loses its locks and what it has not synced. At least 30s, or off.
-        #[arg(long, default_value = "off", value_parser = evict_after, value_name = "TIME")]
-        evict_after: u64,
+        /// It loses its locks and what it has not synced. At least 30s, or off. The default is 60s, and a clone
+        /// inherits the setting of its source.
+        #[arg(long, value_parser = evict_after, value_name = "TIME")]
+        evict_after: Option<u64>,
         /// Cluster.
         #[command(flatten)]
         cluster: ClusterArgs,

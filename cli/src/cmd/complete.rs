@@ -235,7 +235,7 @@ pub fn run(words: Vec<OsString>) -> Result<()> {
     let words: Vec<String> = words.iter().map(|w| w.to_string_lossy().into_owned()).collect();
     let mut root = Cli::command();
     root.build();
-    // Without an answer there is nothing to complete, and no place for a message.
+    // Without a reply there is nothing to complete, and no place for a message.
     let ask = |names: NameKind, given: &Given| look(names, given).unwrap_or_default();
     candidates(&root, &words, ask).iter().for_each(|word| println!("{word}"));
     Ok(())

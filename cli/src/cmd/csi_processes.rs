@@ -13,7 +13,7 @@ use fusefs_csi_driver::{
     CsiResult, Fault,
     runtime::{
         MountSpec, MountTokens, mountd,
-        pod::{MountMaker, MountOrder},
+        pod::{MountMaker, MountRequest},
     },
 };
 use fusefs_mount_host::{keeper::server, supervisor, sys};
@@ -69,7 +69,7 @@ pub trait Credentials: Send + Sync + 'static {
     fn is_due(&self, held: &[u8]) -> bool;
     /// Whether the masters know a living session of the volume under this attach generation.
     async fn has_session(&self, name: &str, generation: u64) -> CsiResult<bool>;
-    /// Tells the masters that the node of a mount is alive.
+    /// Reports to the masters that the node of a mount is alive.
     async fn vouch(&self, mount: MountId, generation: u64);
 }
 
@@ -140,12 +140,12 @@ impl Maker {
 
 #[async_trait]
 impl MountMaker for Maker {
-    fn order(&self, spec: &MountSpec) -> CsiResult<MountOrder> {
+    fn request(&self, spec: &MountSpec) -> CsiResult<MountRequest> {
         let a = self.arguments(spec)?;
         let settings = mount::kernel_settings(&a.volume, &a.mountpoint, &a.options);
         let spec = serde_json::to_vec(&a).map_err(|e| Fault::invalid(e.to_string()))?;
         let slots = a.supervision.recovery == RecoveryArg::Slots;
-        Ok(MountOrder { settings, spec, journal_bytes: a.journal_bytes(), slots })
+        Ok(MountRequest { settings, spec, journal_bytes: a.journal_bytes(), slots })
     }
 
     async fn credential(&self, spec: &MountSpec) -> CsiResult<Vec<u8>> {

@@ -26,12 +26,12 @@ use crate::{
     done::Done,
     show::{json, place},
 };
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use fusefs_fuse_client::root;
 use fusefs_local_cluster::{ClusterDir, InprocCluster, ProcessCluster, Shape, Tuning};
 use fusefs_types::{
     RootDir,
-    cluster::{MasterCall, MasterReply, StoreRecord, VolumeRecord, VolumeSpec},
+    cluster::{MasterCall, StoreRecord, VolumeRecord, VolumeSpec},
     limits,
 };
 use nix::unistd::{getegid, geteuid};
@@ -112,7 +112,10 @@ pub async fn run(a: DevArgs) -> Result<()> {
 
 async fn start(dir: &ClusterDir, processes: bool) -> Result<Servers> {
     if !processes {
-        return Ok(Servers::Inproc(Box::new(InprocCluster::start(dir, &Tuning::default()).await?)));
+        // Masters in processes of their own read this variable themselves.
+        let insecure_stores = std::env::var_os("FUSEFS_INSECURE_STORES").is_some_and(|value| value == "true");
+        let tuning = Tuning { insecure_stores, ..Tuning::default() };
+        return Ok(Servers::Inproc(Box::new(InprocCluster::start(dir, &tuning).await?)));
     }
     let env = [(coding::VARIABLE.into(), coding::credentials_dir(dir, true).display().to_string())];
     let mut cluster = ProcessCluster::new(dir, &std::env::current_exe()?, &env)?;
@@ -192,7 +195,7 @@ async fn context(dir: &ClusterDir) -> Option<DevContext> {
     None
 }
 
-/// What people see when everything is ready.
+/// Prints what users see when everything is ready.
 fn tell(a: &DevArgs, dir: &ClusterDir, volume: &VolumeRecord, context: bool) {
     println!("fusefs is mounted at {}", a.mountpoint.display());
     println!("  volume:  {} ({})", volume.name, volume.redundancy);
@@ -228,9 +231,7 @@ fn ready(a: &DevArgs, dir: &ClusterDir, redundancy: String, context: bool) -> Re
 
 /// The volume of an earlier run, or a new one on a new store.
 async fn volume(a: &DevArgs, dir: &ClusterDir, cluster: &ClusterClient, is_restart: bool) -> Result<VolumeRecord> {
-    let MasterReply::Volumes(volumes) = cluster.call_within(MasterCall::ListVolumes, READY).await? else {
-        bail!("unexpected answer")
-    };
+    let volumes = cluster.volumes_within(READY).await?;
     if let Some(v) = volumes.into_iter().find(|v| v.name == a.volume) {
         // An automatic restart must not undo what `store add` has set since.
         if !is_restart {
@@ -266,7 +267,7 @@ async fn volume(a: &DevArgs, dir: &ClusterDir, cluster: &ClusterClient, is_resta
         replicas: a.metanodes.min(limits::REPLICAS_DEFAULT),
         labels,
     };
-    super::volume::expect_volume(create(cluster, spec).await?)
+    create(cluster, spec).await
 }
 
 /// Gives the root to the user: volumes of earlier versions have one that their user cannot write.
@@ -284,7 +285,7 @@ async fn adopt_root(a: &DevArgs, dir: &ClusterDir) -> Result<()> {
 }
 
 /// Metanodes register within their first second: until then there is nowhere to put the volume.
-async fn create(cluster: &ClusterClient, spec: VolumeSpec) -> Result<MasterReply> {
+async fn create(cluster: &ClusterClient, spec: VolumeSpec) -> Result<VolumeRecord> {
     let end = tokio::time::Instant::now() + READY;
     let mut every = tokio::time::interval(Duration::from_millis(200));
     loop {
@@ -292,7 +293,7 @@ async fn create(cluster: &ClusterClient, spec: VolumeSpec) -> Result<MasterReply
         match cluster.call_within(MasterCall::CreateVolume(spec.clone()), READY).await {
             Err(e) if tokio::time::Instant::now() > end => return Err(e),
             Err(_) => {}
-            Ok(reply) => return Ok(reply),
+            Ok(reply) => return fusefs_admin::volume_in(reply),
         }
     }
 }

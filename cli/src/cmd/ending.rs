@@ -1,8 +1,8 @@
-//! How a server ends: in order, and soon after it was told to, whatever hangs.
+//! How a server ends: gracefully, and soon after the request to end, whatever hangs.
 //!
 //! A thread of its own waits for the signals. They are blocked before the process has a second thread, and so they wait
 //! for this one: a signal that comes while the server starts is not lost, and does not kill it. The thread also goes on
-//! when a disk that does not answer has stopped all others.
+//! when a disk that does not respond has stopped all others.
 
 use crate::process::{THREADS_MAX, runtime};
 use anyhow::Result;
@@ -19,16 +19,16 @@ use std::{
 };
 use tokio::{sync::watch, time::Instant};
 
-/// From the order to the end. Whatever a server waits for meanwhile has a limit of its own, and the log says what was
-/// not done by then; together these limits are shorter. Kubernetes kills after 30 s.
+/// Time from the request to the end. Whatever a server waits for meanwhile has a limit of its own, and the log says
+/// what was not done by then; together these limits are shorter. Kubernetes kills after 30 s.
 const END_MAX: Duration = Duration::from_secs(28);
 /// How long standard error may take for the last words.
 const WORDS_MAX: Duration = Duration::from_secs(1);
 
-/// The order to end: SIGTERM, SIGINT or, when asked for, the end of standard input.
-pub struct EndOrder(watch::Receiver<bool>);
+/// The request to end: SIGTERM, SIGINT or, if enabled, the end of standard input.
+pub struct EndSignal(watch::Receiver<bool>);
 
-impl EndOrder {
+impl EndSignal {
     /// Waits until it is given.
     pub async fn given(&mut self) {
         if self.0.wait_for(|given| *given).await.is_err() {
@@ -38,7 +38,7 @@ impl EndOrder {
 }
 
 /// Runs a server. The process must have no other thread yet.
-pub fn run<F: Future<Output = Result<()>>>(with_parent: bool, server: impl FnOnce(EndOrder) -> F) -> Result<()> {
+pub fn run<F: Future<Output = Result<()>>>(with_parent: bool, server: impl FnOnce(EndSignal) -> F) -> Result<()> {
     let mut signals = SigSet::empty();
     [Signal::SIGTERM, Signal::SIGINT].into_iter().for_each(|s| signals.add(s));
     signals.thread_block()?;
@@ -55,7 +55,7 @@ pub fn run<F: Future<Output = Result<()>>>(with_parent: bool, server: impl FnOnc
         })?;
     }
     let runtime = runtime()?;
-    let result = runtime.block_on(server(EndOrder(given)));
+    let result = runtime.block_on(server(EndSignal(given)));
     let begun = Instant::now();
     runtime.shutdown_timeout(THREADS_MAX);
     if begun.elapsed() >= THREADS_MAX {
@@ -72,7 +72,7 @@ pub fn outlive_parent() {
     while matches!(std::io::stdin().read(&mut byte), Ok(n) if n > 0) {}
 }
 
-/// Gives the order to end. Calls `give_up` when the server, which holds the other end of `ended`, still runs after
+/// Sends the request to end. Calls `give_up` when the server, which holds the other end of `ended`, still runs after
 /// `limit`.
 fn see_to_the_end(order: &watch::Sender<bool>, ended: &mpsc::Receiver<()>, limit: Duration, give_up: impl FnOnce()) {
     order.send_replace(true);

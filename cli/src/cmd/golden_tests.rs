@@ -1,49 +1,43 @@
 //! Test: scripts can rely on what commands print with `--json`. `tests/golden` has a sample for each command, and
 //! docs/reference/CLI.md names it. `UPDATE_DOCS=1 cargo test -p fusefs-cli golden` writes the samples anew: fields may
-//! come, and none may go or change its type. `status.txt` and `bench.txt` are what people see of the same values.
+//! come, and none may go or change its type. `status.txt` and `bench.txt` are what users see of the same values.
 
 mod buckets;
 
 use super::{
-    backup::{CopyReport, PointVerdict},
+    backup,
+    bench::table,
     doctor::finding::{self, Finding},
-    du,
-    fsck::{Bodies, Correction, FsckFindings, HurtFile},
-    info,
+    du, fsck, info,
     journal::{self, JournalState},
     quota, session, stats, status, store, token,
-    top::{
-        self,
-        loads::{ClusterLoads, LoadNames},
-        mount::Seen,
-    },
-    trace,
-    trash::{self, TrashOutcome},
-    volume, warm,
+    top::{self, loads::LoadNames, mount::Seen},
+    trace, trash, volume, warm,
 };
-use crate::{
-    args::Cli,
-    bench::{cells::Cell, table},
-    contexts::SavedCluster,
-    done::Done,
-    scrape::parse,
-    show,
-};
+use crate::{args::Cli, contexts::SavedCluster, done::Done, show};
 use clap::{Command, CommandFactory};
-use fusefs_data_path::journal::{FileSummary, JournalHeader, PendingAnswer, ReplayStats, Summary};
-use fusefs_master::catalogs::{SnapshotRow, backups_json};
+use fusefs_admin::{
+    backup::{CopyReport, PointVerdict},
+    files::trash::{Row, TrashOutcome},
+    fsck::{Bodies, Correction, FsckFindings, HurtFile},
+    points::{SnapshotRow, backups_json},
+};
+use fusefs_admin::{loads::ClusterLoads, scrape::parse};
+use fusefs_bench::Cell;
+use fusefs_data_path::journal::{FileSummary, JournalHeader, PendingWriteBehind, ReplayStats, Summary};
 use fusefs_mount_host::{
     counts::{MountCounts, MountOperation, TimeCounts},
     live::{TracedCall, Warmed},
 };
 use fusefs_types::{
-    ClusterId, FileKind, Incarnation, Ino, KeyRange, MountId, NodeId, PartitionId, ReplicaId, SessionId, StoreId,
-    Token, VolumeId,
+    ClusterId, FileKind, Hlc, Incarnation, Ino, KeyRange, MountId, Name, NodeId, PartitionId, ReplicaId, SessionId,
+    StoreId, Token, VolumeId,
     auth::{AccessClaim, AccessRole},
     backup::{BackupSchedule, BackupState, PointStatus, VolumeBackups},
     cluster::*,
     ops::PartitionUsage,
     quota::{Amount, FileOwner, OwnerQuota, TreeQuota},
+    trash::{RemovedId, RemovedName},
     tree::TreeSum,
 };
 use serde_json::{Value, json, to_value};
@@ -75,7 +69,7 @@ fn sample_store() -> StoreRecord {
         prefix: "fusefs".into(),
         path_style: true,
         credential: "main".into(),
-        probe: vec![ProbeCheck { name: "write".into(), ok: true, required: true, detail: String::new() }],
+        probe: vec![ProbeCheck { name: "write".into(), ok: true, required: true, detail: String::new(), fault: None }],
     }
 }
 
@@ -112,6 +106,11 @@ fn sample_session() -> SessionStatus {
         silent_ms: 900,
         attached: vec![PartitionId(4)],
         ending: false,
+        access: Some(fusefs_types::cluster::SessionAccess {
+            token: 0xfe,
+            name: "render-farm".into(),
+            suspended: false,
+        }),
     }
 }
 
@@ -160,7 +159,7 @@ fn sample_partition() -> PartitionStatus {
         members: vec![member],
         moving: Some(sample_move()),
         executed: 899,
-        delegations: fusefs_types::cluster::DelegationCounts { living: 2, awaited: 1, call_backs: 7, revoked: 0 },
+        delegations: fusefs_types::cluster::DelegationCounts { living: 2, awaited: 1, recalls: 7, revoked: 0 },
     }
 }
 
@@ -187,13 +186,14 @@ pub(super) fn sample_cluster() -> ClusterInfo {
         bytes: 4000,
         state_bytes: 4500,
     };
-    let fault = Fault { key: "waits".into(), subject: "partition 4".into(), text: "it waits".into(), for_ms: 8000 };
+    let fault =
+        Fault { key: "waits".into(), subject: "partition 4".into(), text: "it waits".into(), for_ms: 8000, job: None };
     ClusterInfo {
         cluster: ClusterId(9),
         masters: vec![("10.0.0.1:7000".into(), true, true)],
         nodes: vec![node],
         volumes: vec![sample_volume()],
-        problems: vec!["client host: partition 4: it waits (for 8 s)".into()],
+        problems: vec!["client host: partition 4: it waits (for 8 s)".to_owned().into()],
         faults: vec![NodeFault { who: "client host".into(), fault }],
         removals: vec![VolumeRemoval { volume: VolumeId(2), name: "old".into(), objects: 50, removed: 20 }],
         moves: vec![sample_move()],
@@ -225,12 +225,11 @@ fn sample_journal() -> Value {
         tail: 0,
         void: 0,
         volume: 1,
-        needs: 0,
     };
     let file = FileSummary { ino: Ino(20), writes: 2, bytes: 300, end: 400, mtime: None, intents: 1 };
-    // Of a newer version: what older ones say is in the tests of `answered`.
-    let answer = PendingAnswer { number: 9, ino: Ino(21), payload: vec![0xff].into() };
-    let summary = Summary { header, stats: ReplayStats::default(), files: vec![file], answers: vec![answer] };
+    // Of a newer version: what older ones say is in the tests of `replied`.
+    let reply = PendingWriteBehind { number: 9, ino: Ino(21), payload: vec![0xff].into() };
+    let summary = Summary { header, stats: ReplayStats::default(), files: vec![file], write_behind: vec![reply] };
     let places = [
         ("/var/lib/fusefs/mounts/a", JournalState::InUse(70)),
         ("/var/lib/fusefs/mounts/b", JournalState::Read(summary)),
@@ -364,7 +363,8 @@ fn sample_counts() -> MountCounts {
 /// What commands print that look on.
 fn of_looks() -> Vec<(&'static str, Value)> {
     let (point, volume) = (Path::new("/mnt/home"), "home");
-    let fault = Fault { key: "waits".into(), subject: "partition 4".into(), text: "it waits".into(), for_ms: 8000 };
+    let fault =
+        Fault { key: "waits".into(), subject: "partition 4".into(), text: "it waits".into(), for_ms: 8000, job: None };
     let seen = Seen { counts: sample_counts(), over: Duration::from_secs(2), faults: vec![fault] };
     let call = TracedCall {
         at_us: 1_500_000,
@@ -394,7 +394,7 @@ fn of_looks() -> Vec<(&'static str, Value)> {
 /// What commands print about directories with a quota.
 fn of_quotas() -> Vec<(&'static str, Value)> {
     let (limit, used) = (Amount { bytes: 10 << 30, inodes: 0 }, Amount { bytes: 5_000_000, inodes: 1020 });
-    let tree = quota::value("/dir", &TreeQuota { project: 1, top: Ino(20), limit, used, unsorted: 0 });
+    let tree = quota::value("/dir", &TreeQuota { project: 1, root_dir: Ino(20), limit, used, unsorted: 0 });
     let owner = OwnerQuota { owner: FileOwner::User(1000), limit: Some(limit), used, counting: false };
     vec![
         ("quota set", tree.clone()),
@@ -406,14 +406,16 @@ fn of_quotas() -> Vec<(&'static str, Value)> {
 
 /// What commands print about removed names.
 fn of_trash() -> Vec<(&'static str, Value)> {
-    let (via, name) = (Path::new("/mnt/home"), trash::tests::removed(20, 1, "file", FileKind::Regular));
+    let id = RemovedId { ino: Ino(20), removed: Hlc(1_790_000_000_000_000_020) };
+    let (via, name, kind) = (Path::new("/mnt/home"), Name::new("file").unwrap(), FileKind::Regular);
+    let name = RemovedName { id, parent: Ino(1), name, kind, uid: 1000, size: 4096, left_ms: 3_600_000 };
     let path = via.join("file");
     let outcome = |to: Option<&str>, error: Option<&str>| {
         let (to, error) = (to.map(|to| via.join(to)), error.map(str::to_owned));
         trash::outcome(&TrashOutcome { path: path.clone(), to, error }, false)
     };
     vec![
-        ("trash list", json!([trash::in_list(&trash::Row { name: &name, path: path.clone(), via })])),
+        ("trash list", json!([trash::in_list(&Row { name: &name, path: path.clone(), via })])),
         ("trash restore", json!([outcome(Some("file"), None), outcome(None, Some("File exists (os error 17)"))])),
         ("trash empty", json!([outcome(None, None)])),
     ]
@@ -504,7 +506,7 @@ fn of_clusters() -> Vec<(&'static str, Value)> {
         Done::SessionEnded { session: session.session.to_string(), client: session.client.clone(), ended: true };
     vec![
         ("bench", json!(sample_cells())),
-        ("fsck", found.value()),
+        ("fsck", fsck::value(&found)),
         ("session list", json!([session::in_list(&(name(), session))])),
         ("session end", done(ended)),
         ("status", status::value(&sample_cluster())),

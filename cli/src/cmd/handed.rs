@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use fusefs_types::{auth::CredentialSource, limits::DISK_CACHE_BYTES_MIN};
-use fusefs_wire::Wires;
+use fusefs_wire::Networking;
 use std::{
     os::fd::{IntoRawFd, OwnedFd},
     path::{Path, PathBuf},
@@ -26,11 +26,11 @@ pub fn unpack(handed: &[u8]) -> (&[u8], Option<&[u8]>) {
 }
 
 /// What the client makes of it. The plugin replaces both while the mount lives.
-pub fn sources(given: CredentialSource) -> (CredentialSource, Wires) {
+pub fn sources(given: CredentialSource) -> (CredentialSource, Networking) {
     let proof = given.clone();
     let authorities = move || unpack(&given.present()).1.map(<[u8]>::to_vec);
     let proof = CredentialSource::new(move |_| Bytes::copy_from_slice(unpack(&proof.present()).0));
-    (proof, Wires::trusting(authorities))
+    (proof, Networking::trusting(authorities))
 }
 
 /// Directory and size of the disk cache that the controller gave a fuse pod, if it did.

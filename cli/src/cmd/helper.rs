@@ -41,7 +41,6 @@ const VALUES: &[&str] = &[
 /// Our options without a value.
 const FLAGS: &[&str] = &[
     "allow_other",
-    "delegations",
     "exact_names",
     "inode32",
     "insecure",
@@ -116,11 +115,6 @@ pub fn is_remount(args: &[OsString]) -> bool {
     Call::parse(args).options.iter().any(|option| option == REMOUNT)
 }
 
-/// The flags that have no effect. They are not errors, because earlier releases accepted them.
-pub fn unknown_flags(args: &[OsString]) -> Vec<String> {
-    Call::parse(args).unknown_flags
-}
-
 /// Whether mount(8) only asks if the mount would be understood (`mount -f`).
 pub fn is_dry_run(args: &[OsString]) -> bool {
     Call::parse(args).is_dry_run
@@ -142,7 +136,10 @@ pub fn from_mount_helper(args: &[OsString]) -> Result<Vec<OsString>> {
 
 /// Translates a call into arguments of `fusefs`. Several masters are joined by `+`, because commas separate options:
 /// `master=a:7000+b:7000`.
-fn translate(Call { places, mut options, .. }: Call) -> Result<Vec<String>> {
+fn translate(Call { places, mut options, unknown_flags, .. }: Call) -> Result<Vec<String>> {
+    if let Some(flag) = unknown_flags.first() {
+        bail!("mount.fusefs: unknown flag `{flag}`; known are -r, -f, -s, -n, -v and -o OPTIONS");
+    }
     let [source, dir] = &places[..] else {
         bail!("usage: mount.fusefs VOLUME DIRECTORY [-o master=HOST:PORT+HOST:PORT,token_file=FILE,...]")
     };
@@ -228,10 +225,11 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_flag_is_reported_and_changes_nothing() {
-        let line = "home /mnt -sn --json -quiet";
-        assert_eq!(unknown_flags(&args(line)), ["--json", "-quiet"]);
-        assert_eq!(run(line), run("home /mnt"));
+    fn an_unknown_flag_is_an_error() {
+        for flag in ["--json", "-quiet", "-rx"] {
+            assert!(run(&format!("home /mnt -sn {flag}")).unwrap_err().contains(flag), "{flag}");
+        }
+        assert_eq!(run("home /mnt -snv"), run("home /mnt"));
     }
 
     #[test]

@@ -1,7 +1,5 @@
 //! `fusefs import`.
 
-mod copy;
-
 use super::externals;
 use crate::{
     args::ImportArgs,
@@ -11,7 +9,7 @@ use crate::{
     show::{self, json},
 };
 use anyhow::{Context, Result};
-use fusefs_import::{ImportCounts, ImportNotice, ImportOrder, KeyOutcome};
+use fusefs_import::{ImportCounts, ImportNotice, ImportRequest, KeyOutcome};
 use parking_lot::Mutex;
 use serde_json::{Value, json as j};
 use std::{process::ExitCode, time::Duration};
@@ -32,7 +30,7 @@ pub(super) fn value(c: &ImportCounts, external_bytes: u64) -> Value {
     })
 }
 
-/// For people.
+/// The counts as a line for users.
 pub(super) fn line(c: &ImportCounts) -> String {
     let ImportCounts { created, replaced, unchanged, deleted, kept, skipped, .. } = c;
     let rest = format!("{unchanged} unchanged, {deleted} deleted, {kept} kept, {skipped} skipped");
@@ -40,7 +38,7 @@ pub(super) fn line(c: &ImportCounts) -> String {
 }
 
 /// Imports, with progress and a line for each key that is not as in the source.
-pub(super) async fn follow(cluster: &ClusterClient, order: &ImportOrder) -> Result<ImportCounts> {
+pub(super) async fn follow(cluster: &ClusterClient, request: &ImportRequest) -> Result<ImportCounts> {
     let state = Mutex::new((ImportCounts::default(), Progress::begin(("imported", "keys"), 0)));
     let observer = |key: &str, outcome: &KeyOutcome| {
         let (counts, progress) = &mut *state.lock();
@@ -57,7 +55,7 @@ pub(super) async fn follow(cluster: &ClusterClient, order: &ImportOrder) -> Resu
     let notify = |notice: &ImportNotice| {
         state.lock().1.say(&format!("{}{notice}", if notice.is_warning() { "warning: " } else { "" }));
     };
-    let done = cluster.importer().run(order, &observer, &notify).await;
+    let done = cluster.importer().run(request, &observer, &notify).await;
     let (counts, progress) = state.into_inner();
     if done.is_err() && counts != ImportCounts::default() {
         progress.say(&format!("so far: {}", line(&counts)));
@@ -77,19 +75,19 @@ async fn await_external_bytes(cluster: &ClusterClient, volume: &str) -> Result<u
 
 /// Executes the command.
 pub async fn run(a: ImportArgs) -> Result<ExitCode> {
-    let order = ImportOrder::parse(&a.source, &a.volume).map_err(Misuse::error)?;
-    let order = ImportOrder { owner: a.owner, mode: a.mode, is_dry_run: a.dry_run, deletes: a.delete, ..order };
-    let order = ImportOrder { applies_s3fs_metadata: a.s3fs_metadata, ..order };
-    if a.copy_only && !order.directory.is_empty() {
+    let request = ImportRequest::parse(&a.source, &a.volume).map_err(Misuse::error)?;
+    let request = ImportRequest { owner: a.owner, mode: a.mode, is_dry_run: a.dry_run, deletes: a.delete, ..request };
+    let request = ImportRequest { applies_s3fs_metadata: a.s3fs_metadata, ..request };
+    if a.copy_only && !request.directory.is_empty() {
         return Err(Misuse::error("--copy-only takes a whole volume; choose its files with SOURCE/PREFIX"));
     }
     let cluster = ClusterClient::new(&a.cluster)?;
-    let mut counts = if a.copy_only { ImportCounts::default() } else { follow(&cluster, &order).await? };
+    let mut counts = if a.copy_only { ImportCounts::default() } else { follow(&cluster, &request).await? };
     if a.copy || a.copy_only {
-        counts.skipped += copy::run(&cluster, &order).await?;
+        counts.skipped += fusefs_admin::import_copy::run(&cluster, &request).await?;
     }
     let uncounted = || format!("{}; but what still depends on the source is not known", line(&counts));
-    let external = await_external_bytes(&cluster, &order.volume).await.with_context(uncounted)?;
+    let external = await_external_bytes(&cluster, &request.volume).await.with_context(uncounted)?;
     if a.output.json {
         json(&value(&counts, external))?;
     } else if a.dry_run {
@@ -97,6 +95,6 @@ pub async fn run(a: ImportArgs) -> Result<ExitCode> {
     } else if !a.copy_only {
         println!("{}", line(&counts));
     }
-    externals::warn(&format!("volume {}", order.volume), external);
+    externals::warn(&crate::progress::Terminal, &format!("volume {}", request.volume), external);
     Ok(if counts.skipped == 0 { ExitCode::SUCCESS } else { ExitCode::from(SKIPPED) })
 }

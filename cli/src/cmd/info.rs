@@ -4,210 +4,25 @@ use crate::{
     args::PathArgs,
     cluster::ClusterClient,
     out::plain,
-    place::{self, Place},
     show::{self, bytes, json},
     table::Table,
 };
-use anyhow::{Context, Result, anyhow, bail};
-use fusefs_meta_state::gc::packs::is_pack;
+use anyhow::Result;
+use fusefs_admin::files::info::{Described, describe, partition};
 use fusefs_types::{
-    Attr, FileKind, FsResult, Ino, Name, ObjectId, SessionId, Source,
-    cluster::{MasterCall, MasterReply, NodeCall, NodeReply, PartitionInfo, SessionStatus, VolumeMap, VolumeRecord},
-    external::ExternalObject,
+    FileKind, ObjectId, SessionId,
     lock::{HeldLock, LOCK_END, LockSpace},
-    ops::{Read, ReadReply},
 };
 use serde_json::{Value, json as j};
-use std::{
-    collections::BTreeSet,
-    os::unix::fs::{DirEntryExt, MetadataExt},
-    path::{Path, PathBuf},
-};
-
-/// Extents that are looked at. A file with more is described by its beginning.
-const EXTENTS_MAX: usize = 1 << 20;
-/// Entries of a file's directory in which its other names are looked for.
-const SIBLINGS_MAX: usize = 1 << 16;
-
-/// A file or directory as its partition has it.
-pub(super) struct Found {
-    /// Its volume.
-    pub volume: VolumeRecord,
-    /// Partitions of the volume.
-    pub map: VolumeMap,
-    /// Attributes.
-    pub attr: Attr,
-}
-
-impl Found {
-    /// Asks the cluster for a place.
-    pub async fn new(cluster: &ClusterClient, place: &Place) -> Result<Found> {
-        let call = MasterCall::GetVolume(place.volume.clone());
-        let volume = super::volume::expect_volume(cluster.call(call).await?)?;
-        let MasterReply::Map(map) = cluster.call(MasterCall::GetMap(volume.id)).await? else {
-            bail!("unexpected answer")
-        };
-        let mut ino = place.ino;
-        if ino == Ino::ROOT {
-            for name in place.part.split('/').filter(|name| !name.is_empty()) {
-                let lookup = Read::Lookup { parent: ino, name: Name::new(name.to_owned())?, lease: false };
-                let ReadReply::Entry { entry, .. } = read(cluster, &map, ino, &lookup).await? else {
-                    bail!("unexpected answer")
-                };
-                ino = entry.with_context(|| format!("volume {} has no {} any more", place.volume, place.part))?.0;
-            }
-        }
-        match read(cluster, &map, ino, &Read::GetAttr { ino }).await? {
-            ReadReply::Attr(attr) => Ok(Found { volume, map, attr }),
-            _ => bail!("unexpected answer"),
-        }
-    }
-}
-
-fn partition(map: &VolumeMap, ino: Ino) -> Result<&PartitionInfo> {
-    let owns = |p: &&PartitionInfo| p.ranges.iter().any(|range| range.contains(ino.into()));
-    map.partitions.iter().find(owns).with_context(|| format!("inode {ino} is in a partition that is new; try again"))
-}
-
-/// Asks the partition that has an inode.
-pub(super) async fn ask(
-    cluster: &ClusterClient,
-    map: &VolumeMap,
-    ino: Ino,
-    question: &Read,
-) -> Result<FsResult<ReadReply>> {
-    let partition = partition(map, ino)?;
-    let answer = cluster.read(map, partition, question).await;
-    answer.with_context(|| format!("partition {} has no leader now; see: fusefs status", partition.id))
-}
-
-async fn read(cluster: &ClusterClient, map: &VolumeMap, ino: Ino, question: &Read) -> Result<ReadReply> {
-    let partition = partition(map, ino)?.id;
-    ask(cluster, map, ino, question).await?.map_err(|e| anyhow!("partition {partition} refuses: {e}"))
-}
-
-/// Where the bytes of a file are.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Bytes {
-    extents: usize,
-    objects: BTreeSet<ObjectId>,
-    in_objects: u64,
-    /// Those of them in objects that many files share.
-    packed: u64,
-    inline: u64,
-    zeroes: u64,
-    external: u64,
-    /// The first external object.
-    origin: Option<ExternalObject>,
-    /// There are more extents than were looked at.
-    more: bool,
-}
-
-impl Bytes {
-    async fn of(cluster: &ClusterClient, map: &VolumeMap, attr: &Attr) -> Result<Bytes> {
-        let (mut all, mut offset) = (Bytes::default(), 0);
-        while offset < attr.size && !all.more {
-            let question = Read::Extents { ino: attr.ino, offset, len: attr.size - offset, data: false };
-            let ReadReply::Extents { extents, inline, end, .. } = read(cluster, map, attr.ino, &question).await? else {
-                bail!("unexpected answer")
-            };
-            extents.iter().for_each(|extent| all.add(extent.source, extent.len));
-            all.more = all.extents >= EXTENTS_MAX || end <= offset;
-            offset = end;
-            all.origin = all.origin.or_else(|| ExternalObject::decode(&inline.first()?.1).ok());
-        }
-        Ok(all)
-    }
-
-    fn add(&mut self, source: Source, len: u64) {
-        self.extents += 1;
-        match source {
-            Source::Object { id, .. } => {
-                self.objects.insert(id);
-                self.in_objects += len;
-                self.packed += if is_pack(id) { len } else { 0 };
-            }
-            Source::Inline { .. } => self.inline += len,
-            Source::Zero => self.zeroes += len,
-            Source::External { .. } => self.external += len,
-        }
-    }
-}
-
-/// Everything that the command shows.
-pub(super) struct Described {
-    /// As the user has typed it.
-    pub path: String,
-    /// Where its volume is mounted.
-    pub point: PathBuf,
-    /// Its names, as far as they are known.
-    pub names: Vec<String>,
-    /// The file.
-    pub found: Found,
-    /// Its data.
-    pub bytes: Bytes,
-    /// Locks of applications.
-    pub locks: Vec<HeldLock>,
-    /// Sessions that have it open, or the one that has this directory for itself; None = the metanode does not tell.
-    pub holders: Option<Vec<SessionId>>,
-    /// Sessions of the volume.
-    pub sessions: Vec<SessionStatus>,
-}
 
 /// Executes the command.
 pub async fn run(a: PathArgs) -> Result<()> {
-    let all = describe(&ClusterClient::new(&a.cluster)?, &a.path).await?;
+    let all = describe(&*ClusterClient::new(&a.cluster)?, &a.path).await?;
     if a.output.json {
         return json(&value(&all)?);
     }
     print!("{}", text(&all)?);
     Ok(())
-}
-
-/// The names of a file in the directory of `path`. Inodes do not know their names, so those in other directories would
-/// take a walk over the volume.
-fn names(path: &Path, attr: &Attr) -> Vec<String> {
-    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let dir = path.parent().filter(|_| attr.kind != FileKind::Directory && attr.nlink > 1);
-    // A directory that this user may not list has no other names to show.
-    let entries = dir.and_then(|dir| dir.read_dir().ok()).into_iter().flatten().take(SIBLINGS_MAX).flatten();
-    let shown = path.symlink_metadata().map_or(attr.ino.0, |m| m.ino()); // another one with `inode32`
-    let same = entries.filter(|entry| entry.ino() == shown).take(attr.nlink as usize).map(|entry| entry.path());
-    let all: BTreeSet<PathBuf> = same.chain([path.clone()]).collect();
-    all.iter().map(|name| name.display().to_string()).collect()
-}
-
-async fn describe(cluster: &ClusterClient, path: &Path) -> Result<Described> {
-    let place = place::find_settled(path)?;
-    let found = Found::new(cluster, &place).await?;
-    let (map, ino) = (&found.map, found.attr.ino);
-    let bytes = match found.attr.kind {
-        FileKind::Regular => Bytes::of(cluster, map, &found.attr).await?,
-        _ => Bytes::default(),
-    };
-    let ReadReply::Locks(locks) = read(cluster, map, ino, &Read::ListLocks { ino }).await? else {
-        bail!("unexpected answer")
-    };
-    let owner = partition(map, ino)?.id;
-    let holders = match cluster.ask_leader(map, owner, NodeCall::Holders(owner, ino)).await {
-        Ok(NodeReply::Sessions(holders)) => Some(holders),
-        _ => None, // a metanode of an earlier version
-    };
-    let sessions = match cluster.call(MasterCall::ListSessions(found.volume.id)).await? {
-        MasterReply::Sessions(sessions) => sessions,
-        _ => bail!("unexpected answer"),
-    };
-    let names = names(path, &found.attr);
-    Ok(Described {
-        path: path.display().to_string(),
-        point: place.point,
-        names,
-        found,
-        bytes,
-        locks,
-        holders,
-        sessions,
-    })
 }
 
 fn kind(kind: FileKind) -> &'static str {
@@ -219,12 +34,10 @@ fn kind(kind: FileKind) -> &'static str {
     }
 }
 
-impl Described {
-    /// Client and condition of a session.
-    fn session(&self, id: SessionId) -> (String, Option<String>) {
-        let known = self.sessions.iter().find(|s| s.session == id);
-        known.map_or_else(|| (id.to_string(), None), |s| (s.client.clone(), Some(show::condition(s))))
-    }
+/// Client and condition of a session.
+fn client_of(all: &Described, id: SessionId) -> (String, Option<String>) {
+    let known = all.sessions.iter().find(|s| s.session == id);
+    known.map_or_else(|| (id.to_string(), None), |s| (s.client.clone(), Some(show::condition(s))))
 }
 
 fn range(lock: &HeldLock) -> String {
@@ -235,7 +48,7 @@ fn range(lock: &HeldLock) -> String {
     }
 }
 
-/// For people.
+/// The text for users.
 pub(super) fn text(all: &Described) -> Result<String> {
     let (a, b, owner) = (&all.found.attr, &all.bytes, partition(&all.found.map, all.found.attr.ino)?);
     let mut table = Table::list();
@@ -264,26 +77,20 @@ pub(super) fn text(all: &Described) -> Result<String> {
     if let Some(origin) = &b.origin {
         table.row([&"external", &format!("{}, from {origin}", bytes(b.external))]);
     }
-    match &all.holders {
-        Some(delegates) if a.kind == FileKind::Directory => {
-            for id in delegates {
-                let (client, condition) = all.session(*id);
-                let condition = condition.unwrap_or_else(|| "ended".into());
-                table.row([&"delegated", &format!("to {client} ({condition}): it changes names here alone")]);
-            }
-        }
-        None => table.row([&"open", &"not known: its metanode must be upgraded first"]),
-        Some(holders) if holders.is_empty() => table.row([&"open", &"by no client that the partition has heard of"]),
-        Some(holders) => {
-            for id in holders {
-                let (client, condition) = all.session(*id);
-                table.row([&"open", &format!("by {client} ({})", condition.unwrap_or_else(|| "ended".into()))]);
-            }
+    if all.holders.is_empty() && a.kind != FileKind::Directory {
+        table.row([&"open", &"by no client that the partition has heard of"]);
+    }
+    for id in &all.holders {
+        let (client, condition) = client_of(all, *id);
+        let holder = format!("{client} ({})", condition.unwrap_or_else(|| "ended".into()));
+        match a.kind {
+            FileKind::Directory => table.row([&"delegated", &format!("to {holder}: it changes names here alone")]),
+            _ => table.row([&"open", &format!("by {holder}")]),
         }
     }
     for lock in &all.locks {
         let how = if lock.write { "exclusive" } else { "shared" };
-        let (client, _) = all.session(lock.session);
+        let (client, _) = client_of(all, lock.session);
         table.row([&"lock", &format!("{}, {how}, by process {} of {client}", range(lock), lock.pid)]);
     }
     Ok(format!("{}\n{table}", plain(&all.path)))
@@ -293,7 +100,7 @@ pub(super) fn text(all: &Described) -> Result<String> {
 pub(super) fn value(all: &Described) -> Result<Value> {
     let (a, b, owner) = (&all.found.attr, &all.bytes, partition(&all.found.map, all.found.attr.ino)?);
     let holder = |id: &SessionId| {
-        let (client, condition) = all.session(*id);
+        let (client, condition) = client_of(all, *id);
         let leased = all.sessions.iter().any(|s| s.session == *id && s.leased);
         j!({"session": id.to_string(), "client": client, "leased": leased, "condition": condition})
     };
@@ -306,7 +113,7 @@ pub(super) fn value(all: &Described) -> Result<Value> {
         "path": all.path, "volume": all.found.volume.name, "inode": a.ino.0, "kind": kind(a.kind), "links": a.nlink,
         "change": a.change.0, "size": a.size, "stored_bytes": a.allocated, "names": all.names,
         "partition": show::partition(owner, None),
-        "holders": all.holders.as_ref().map(|holders| holders.iter().map(holder).collect::<Vec<_>>()),
+        "holders": all.holders.iter().map(holder).collect::<Vec<_>>(),
         "locks": all.locks.iter().map(lock).collect::<Vec<_>>(),
     });
     value["data"] = j!({
@@ -320,9 +127,10 @@ pub(super) fn value(all: &Described) -> Result<Value> {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use fusefs_admin::files::info::{FileBytes, Found};
     use fusefs_types::{
-        Hlc, Incarnation, KeyRange, NodeId, PartitionId, ReplicaId, StoreId, Time, Token, VolumeId,
-        cluster::{Member, VolumeState},
+        Attr, Hlc, Incarnation, Ino, KeyRange, NodeId, PartitionId, ReplicaId, Source, StoreId, Time, Token, VolumeId,
+        cluster::{Member, PartitionInfo, SessionStatus, VolumeMap, VolumeRecord, VolumeState},
         lock::LockOwner,
         ops::PartitionUsage,
     };
@@ -350,7 +158,7 @@ pub(super) mod tests {
             parent: Ino(0),
             has_xattr: false,
         };
-        let mut bytes = Bytes::default();
+        let mut bytes = FileBytes::default();
         let id = ObjectId { session: session.session, incarnation: Incarnation(1), counter: 3 };
         bytes.add(Source::Object { id, home: Ino(20), skip: 0 }, 4096);
         bytes.add(Source::Inline { index: 1, n: 0, skip: 0 }, 1000);
@@ -363,7 +171,7 @@ pub(super) mod tests {
             found: Found { volume, map, attr },
             bytes,
             locks: vec![lock],
-            holders: Some(vec![session.session]),
+            holders: vec![session.session],
             sessions: vec![session],
         }
     }
@@ -388,6 +196,7 @@ pub(super) mod tests {
             silent_ms: 0,
             attached: Vec::new(),
             ending: false,
+            access: None,
         };
         let volume = VolumeRecord {
             id: VolumeId(3),

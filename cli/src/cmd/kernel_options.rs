@@ -28,7 +28,7 @@ const EFFECTS: &[Effect] = &[
     ("users", &["nosuid", "nodev", "noexec"], &["suid", "dev"]),
     ("owner", &["nosuid", "nodev"], &["suid", "dev"]),
     ("group", &["nosuid", "nodev"], &["suid", "dev"]),
-    // A changed directory is on disk before the answer.
+    // A changed directory is on disk before the reply.
     ("dirsync", &["no-delegations"], &[]),
 ];
 

@@ -1,4 +1,4 @@
-//! What the mounts on this machine say while no master answers.
+//! What the mounts on this machine report while no master responds.
 
 use crate::show;
 use fusefs_types::problems::{Fault, lasting};
@@ -11,7 +11,7 @@ pub struct Mount {
     pub(super) point: String,
     /// Name of its volume.
     volume: String,
-    /// What people should know of its client process; empty while that serves.
+    /// What users should know of its client process; empty while that serves.
     pub(super) client: &'static str,
     /// What it waits for and which servers it cannot reach; None = it does not say.
     pub(super) faults: Option<Vec<Fault>>,
@@ -46,7 +46,7 @@ pub fn mounts() -> Vec<Mount> {
     Vec::new()
 }
 
-/// For people: a line for each mount, and one for each of its faults.
+/// The text for users: a line for each mount, and one for each of its faults.
 pub fn text(mounts: &[Mount]) -> String {
     let mut out = "no master answers. Mounts on this machine:\n".to_owned();
     for m in mounts {
@@ -67,7 +67,7 @@ pub fn text(mounts: &[Mount]) -> String {
     out
 }
 
-/// For scripts. `error`: why the masters do not answer.
+/// The JSON for scripts. `error`: why the masters do not respond.
 pub fn json(mounts: &[Mount], error: &str) -> Value {
     let mount = |m: &Mount| {
         let faults = m.faults.as_ref().map(|all| all.iter().map(show::fault).collect::<Vec<_>>());
@@ -87,6 +87,7 @@ mod tests {
             subject: subject.into(),
             text: text.into(),
             for_ms,
+            job: None,
         };
         let mount = |point: &str, faults| Mount { point: point.into(), volume: "v".into(), faults, ..Mount::default() };
         let away = fault("", "no master answers", 180_000);

@@ -6,8 +6,8 @@ use crate::{
     show::{self, json},
     table::Table,
 };
-use anyhow::{Result, bail};
-use fusefs_types::cluster::{MasterCall, MasterMember, MasterReply};
+use anyhow::Result;
+use fusefs_types::cluster::MasterMember;
 use std::time::Duration;
 
 /// How long a change may take: the new master gets the state of all masters first.
@@ -17,7 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub async fn run(command: MasterCommand) -> Result<()> {
     let (cluster, output, change) = match command {
         MasterCommand::List { cluster, output } => {
-            let all = list(&ClusterClient::new(&cluster)?).await?;
+            let all = ClusterClient::new(&cluster)?.masters().await?;
             if output.json {
                 return json(&all.iter().map(show::master).collect::<Vec<_>>());
             }
@@ -32,15 +32,12 @@ pub async fn run(command: MasterCommand) -> Result<()> {
     };
     let cluster = ClusterClient::new(&cluster)?;
     let (add, remove) = change;
-    let before = list(&cluster).await?;
+    let before = cluster.masters().await?;
     // The call is made all the same: it finishes a removal that was cut short.
     if add.is_empty() && !output.json && !before.iter().any(|m| is_named(m, &remove)) {
         println!("there is no master {remove}: it is removed already, or has another name below");
     }
-    let all = match cluster.call_within(MasterCall::ChangeMasters(add, remove), PATIENCE).await? {
-        MasterReply::Masters(all) => all,
-        _ => bail!("unexpected answer"),
-    };
+    let all = cluster.change_masters(add, remove, PATIENCE).await?;
     if output.json {
         return json(&all.iter().map(show::master).collect::<Vec<_>>());
     }
@@ -50,13 +47,6 @@ pub async fn run(command: MasterCommand) -> Result<()> {
         println!("No former address is left. A metanode or mount that was paused or cut off needs such a restart now.");
     }
     Ok(())
-}
-
-async fn list(cluster: &ClusterClient) -> Result<Vec<MasterMember>> {
-    match cluster.call(MasterCall::ListMasters).await? {
-        MasterReply::Masters(all) => Ok(all),
-        _ => bail!("unexpected answer"),
-    }
 }
 
 fn is_named(m: &MasterMember, name: &str) -> bool {

@@ -1,10 +1,7 @@
 //! One file per command.
 
-#[cfg(target_os = "linux")]
-mod answered;
 mod backup;
 mod bench;
-mod checked;
 mod complete;
 mod context;
 #[cfg(feature = "csi")]
@@ -16,9 +13,7 @@ mod docs;
 mod doctor;
 #[cfg(target_os = "linux")]
 mod du;
-mod end_signals;
 mod ending;
-mod externals;
 mod fsck;
 #[cfg(all(test, target_os = "linux"))]
 mod golden_tests;
@@ -49,7 +44,6 @@ mod orphans;
 #[cfg(all(test, target_os = "linux", feature = "csi"))]
 mod pages_tests;
 mod partition;
-mod points;
 #[cfg(all(target_os = "linux", feature = "csi"))]
 mod proofs;
 #[cfg(target_os = "linux")]
@@ -59,7 +53,6 @@ mod recovery;
 mod released_tests;
 #[cfg(target_os = "linux")]
 mod remount;
-mod removal;
 mod serve;
 mod session;
 #[cfg(target_os = "linux")]
@@ -85,6 +78,8 @@ mod unmounting;
 mod verdict_tests;
 mod volume;
 #[cfg(target_os = "linux")]
+mod voucher;
+#[cfg(target_os = "linux")]
 mod warm;
 mod watch;
 
@@ -93,9 +88,11 @@ use crate::{
     process::{common_args, runtime},
 };
 use anyhow::Result;
+use fusefs_admin::{externals, points, removal};
+use fusefs_mount_host::end_signals;
 use std::process::ExitCode;
 
-pub use helper::{from_mount_helper, is_dry_run, is_mount_helper, is_remount, unknown_flags};
+pub use helper::{from_mount_helper, is_dry_run, is_mount_helper, is_remount};
 #[cfg(target_os = "linux")]
 pub use mount_processes::keeper_process;
 #[cfg(target_os = "linux")]
@@ -154,7 +151,9 @@ pub fn run(cli: Cli) -> Result<ExitCode> {
         #[cfg(target_os = "linux")]
         CliCommand::Client(a) => mount_processes::client(&a),
         #[cfg(target_os = "linux")]
-        CliCommand::Vouch(a) => mount_processes::vouch(&a).map(done),
+        CliCommand::Vouch(a) => voucher::for_supervisor(&a).map(done),
+        #[cfg(target_os = "linux")]
+        CliCommand::KeeperVouch(a) => voucher::for_keeper(&a).map(done),
         CliCommand::Master(mut a) => match a.command.take() {
             Some(command) => runtime()?.block_on(masters::run(command)).map(done),
             None => ending::run(a.exit_with_parent, |end| serve::master(*a, end)).map(done),

@@ -39,7 +39,7 @@ pub fn kernel_settings(volume: &str, mountpoint: &Path, o: &MountOptions) -> Mou
     (mount.strictatime, mount.nodiratime) = (o.strictatime, o.nodiratime);
     mount.inode32 = o.inode32;
     mount.quick_close = o.close == CloseArg::Journal;
-    mount.delegations = !o.no_delegations || o.delegations || mount.quick_close;
+    mount.delegations = !o.no_delegations || mount.quick_close;
     mount.exact_names = o.exact_names;
     mount.local_locks = o.local_locks;
     mount.mac_names |= o.mac_names;
@@ -136,7 +136,7 @@ pub fn check_close(o: &MountOptions, has_journal: bool) -> Result<()> {
     Ok(())
 }
 
-/// Refuses a disk cache in the volume itself. Tells why another one cannot be used now: the mount goes on without it.
+/// Refuses a disk cache in the volume itself. Reports why another one cannot be used now: the mount goes on without it.
 pub fn check_cache(o: &MountOptions, mountpoint: &Path) -> Result<()> {
     let Some((dir, _)) = o.disk_cache() else { return Ok(()) };
     // The directories above a relative path that does not exist yet would not be looked at.
@@ -335,7 +335,8 @@ fn background(a: &MountArgs) -> Result<()> {
         .stderr(file)
         .spawn()?;
     let Some(stdout) = child.stdout.take() else { bail!("no pipe to the mount process") };
-    if let Some(line) = BufReader::new(stdout).lines().find_map(|l| l.ok().filter(|l| l.contains(" is mounted at "))) {
+    // It writes nothing else there.
+    if let Some(Ok(line)) = BufReader::new(stdout).lines().next() {
         // What earlier mounts left and where it is, and whether its user can write here.
         said(&log, from).lines().filter(is_for_people).for_each(|l| eprintln!("{l}"));
         if a.output.json {
@@ -442,12 +443,12 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_has_delegations_unless_it_refuses_them_or_an_earlier_version_has_made_it() {
+    fn a_mount_has_delegations_unless_it_refuses_them() {
         let has = |options: MountOptions| kernel_settings("home", Path::new("/mnt"), &options).delegations;
         let kept = |text: &str| has(serde_json::from_str(text).unwrap());
         assert!(kept(&serde_json::to_string(&MountOptions::default()).unwrap()));
         assert!(!has(MountOptions { no_delegations: true, ..MountOptions::default() }));
-        assert!(!kept(r#"{"delegations": false}"#) && kept(r#"{"delegations": true}"#));
+        assert!(serde_json::from_str::<MountOptions>(r#"{"delegations": false}"#).is_err(), "too old to upgrade");
     }
 
     #[test]

@@ -44,7 +44,10 @@ pub fn umount(a: &UmountArgs) -> Result<()> {
     let device = copies::device(&point).unwrap_or_default();
     unmount(&point, a.lazy)?;
     dirs::release_point(&point);
-    let Some(mount) = before else { return told(a, (true, false, Vec::new()), "") };
+    let Some(mount) = before else {
+        told(a, (true, false, Vec::new()), "")?;
+        return if a.lazy { Ok(()) } else { check_left(&point) };
+    };
     let end = wait(mount);
     match end {
         Unmounted::Ended => told(a, (true, true, Vec::new()), "")?,
@@ -62,7 +65,24 @@ pub fn umount(a: &UmountArgs) -> Result<()> {
         }
         Unmounted::Writing => {}
     }
-    check(&end)
+    check(&end)?;
+    check_left(&point)
+}
+
+/// An error if a mount at this place has died with pending changes. Parked ones, which stay until their owner decides,
+/// are only named.
+#[cfg(target_os = "linux")]
+pub(super) fn check_left(point: &Path) -> Result<()> {
+    let (parked, dead): (Vec<_>, Vec<_>) =
+        dirs::left_journals(point).into_iter().partition(|dir| dirs::places::is_parked(dir));
+    for dir in parked {
+        eprintln!(
+            "fusefs: a parked journal has changes that are in no volume; see: fusefs journal list {}",
+            dir.display()
+        );
+    }
+    let is_served = || !dirs::find(point).is_empty();
+    dead.into_iter().next().filter(|_| !is_served()).map_or(Ok(()), |journal| check(&Unmounted::Unflushed(journal)))
 }
 
 /// The newest supervised mount of this user at a mount point; to be called before its unmount.
@@ -174,16 +194,19 @@ pub fn upgrade(a: &crate::args::UpgradeArgs) -> Result<()> {
 /// A client of another version may not start without a token that the masters accept.
 #[cfg(target_os = "linux")]
 fn check_token(point: &Path) -> Result<()> {
-    use crate::{args::MountArgs, cluster, process::run_client, wires::speak};
+    use crate::{args::MountArgs, cluster, networking::speak, process::run_client};
     let spec = fusefs_mount_host::condition::local_mount(point).map(|mount| mount.spec).unwrap_or_default();
     let Ok(mount) = serde_json::from_slice::<MountArgs>(&spec) else { return Ok(()) };
     let Some(file) = mount.credential_file() else { return Ok(()) };
-    speak(fusefs_wire::Wires::beside(Some(file), mount.cluster.insecure));
+    speak(fusefs_wire::Networking::beside(Some(file), mount.cluster.insecure));
     let settings =
         fusefs_meta_client::MetaSettings::showing(mount.cluster.master.clone(), cluster::token_source(Some(file))?);
     let (components, attach) = (cluster::components(), mount.options.attach_generation);
     match run_client(fusefs_fuse_client::client::token_refusal(settings, &components, attach))? {
-        Some(r) if r.error == fusefs_types::FsError::Unauthenticated || r.message.contains(fusefs_wire::CA_FILE) => {
+        Some(r)
+            if r.error == fusefs_types::FsError::Unauthenticated
+                || r.cause.is_some_and(fusefs_types::Cause::is_tls) =>
+        {
             bail!("{}: {}", file.display(), r.message)
         }
         _ => Ok(()),

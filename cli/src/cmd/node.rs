@@ -1,6 +1,5 @@
 //! `fusefs node`: metanodes, and what is meant to become of them.
 
-use super::removal::info;
 use crate::{
     args::{NodeCommand, Output},
     cluster::ClusterClient,
@@ -18,16 +17,16 @@ use fusefs_types::{
 };
 use std::time::Duration;
 
-/// Between two questions how far it is.
+/// Pause between two progress queries.
 const LOOK: Duration = Duration::from_secs(1);
-/// After so many answers without a move the command says so: a move that is over makes room for the next one.
+/// After this many replies without a move the command says so: a move that is over makes room for the next one.
 const IDLE_LOOKS: u32 = 10;
 
 /// Executes the command.
 pub async fn run(command: NodeCommand) -> Result<()> {
     match command {
         NodeCommand::List { cluster, output } => {
-            let nodes = info(&ClusterClient::new(&cluster)?).await?.nodes;
+            let nodes = ClusterClient::new(&cluster)?.info().await?.nodes;
             if output.json {
                 return json(&nodes.iter().map(show::node).collect::<Vec<_>>());
             }
@@ -35,7 +34,7 @@ pub async fn run(command: NodeCommand) -> Result<()> {
         }
         NodeCommand::Drain { node, wait, cluster, output } => {
             let cluster = ClusterClient::new(&cluster)?;
-            let id = id_of(&info(&cluster).await?, &node, true)?;
+            let id = id_of(&cluster.info().await?, &node, true)?;
             cluster.call(MasterCall::DrainNode(id.clone(), true)).await?;
             if wait {
                 follow(&cluster, &id, false).await?;
@@ -48,7 +47,7 @@ pub async fn run(command: NodeCommand) -> Result<()> {
         }
         NodeCommand::Undrain { node, cluster, output } => {
             let cluster = ClusterClient::new(&cluster)?;
-            let id = id_of(&info(&cluster).await?, &node, true)?;
+            let id = id_of(&cluster.info().await?, &node, true)?;
             cluster.call(MasterCall::DrainNode(id.clone(), false)).await?;
             if output.json {
                 return json(&Done::Drained { node: id, drained: false, empty: false });
@@ -71,7 +70,7 @@ pub async fn run(command: NodeCommand) -> Result<()> {
 }
 
 async fn remove(cluster: &ClusterClient, node: String, wait: bool, output: Output) -> Result<()> {
-    let info = info(cluster).await?;
+    let info = cluster.info().await?;
     // An address may be misspelt, and a success says that a disk may be erased.
     if node.parse::<NodeId>().is_ok() && !info.nodes.iter().any(|n| is_named(n, &node)) {
         if output.json {
@@ -93,7 +92,7 @@ async fn remove(cluster: &ClusterClient, node: String, wait: bool, output: Outpu
 }
 
 async fn replace(cluster: &ClusterClient, addr: &str, wait: bool, output: Output) -> Result<()> {
-    let found = NodeSuccession::at(&info(cluster).await?.nodes, addr).map_err(|r| anyhow!("{}", r.message))?;
+    let found = NodeSuccession::at(&cluster.info().await?.nodes, addr).map_err(|r| anyhow!("{}", r.message))?;
     let old: Vec<String> = found.old.iter().map(ToString::to_string).collect();
     for id in &old {
         cluster.call(MasterCall::RemoveNode(id.clone())).await?;
@@ -124,8 +123,7 @@ fn print_list(nodes: &[NodeStatus]) {
     let titles = ["METANODE", "STATE", "ZONE", ">REPLICAS", ">LEADERS", ">BYTES", ">MEMORY", ">DISK", "ID"];
     let mut table = Table::new(&titles);
     for n in nodes {
-        let [bytes, memory, disk] =
-            [show::present_size(n.state_bytes, n.bytes), n.memory_used, n.disk_used].map(show::bytes);
+        let [bytes, memory, disk] = [n.state_bytes, n.memory_used, n.disk_used].map(show::bytes);
         let (addr, id, state) = (&n.record.addr, &n.record.id, show::node_state(n));
         table.row([addr, &state, &n.zone, &n.replicas, &n.leaders, &bytes, &memory, &disk, id]);
     }
@@ -155,7 +153,7 @@ async fn follow(cluster: &ClusterClient, id: &str, gone: bool) -> Result<()> {
     let (mut progress, mut most) = (Progress::begin(("moved", "replicas"), 0), 0);
     loop {
         every.tick().await;
-        let info = info(cluster).await.context("the change is committed, but its progress is unavailable")?;
+        let info = cluster.info().await.context("the change is committed, but its progress is unavailable")?;
         let Some(node) = info.nodes.iter().find(|n| n.record.id.to_string() == id) else { return Ok(()) };
         if node.replicas == 0 && !gone {
             return Ok(());

@@ -3,6 +3,7 @@
 use crate::misuse::Misuse;
 use anyhow::Error;
 use fusefs_master::SettingsError;
+use fusefs_wire::NetworkingError::PlainText;
 use serde::Serialize;
 
 /// Keys, the unit of their bare numbers, and the least plausible value.
@@ -41,21 +42,20 @@ pub(super) fn warn(settings: &impl Serialize) {
     warnings(settings).iter().for_each(|text| tracing::warn!("{text}"));
 }
 
-/// systemd does not restart a server after a [`Misuse`]. It must go on trying while a certificate is being renewed.
-fn invalid(text: String) -> Error {
-    if fusefs_wire::is_unusable_file(&text) { Error::msg(text) } else { Misuse::error(text) }
-}
-
+/// systemd does not restart a server after a [`Misuse`]. An unusable certificate is none, as it may be being renewed.
 pub(super) fn of_master(error: fusefs_master::StartError) -> Error {
     match error {
-        fusefs_master::StartError::Settings(SettingsError::Invalid(text)) => invalid(text),
+        fusefs_master::StartError::Settings(SettingsError::Invalid(text))
+        | fusefs_master::StartError::Networking(PlainText(text)) => Misuse::error(text),
         other => other.into(),
     }
 }
 
 pub(super) fn of_metanode(error: fusefs_metanode::StartError) -> Error {
     match error {
-        fusefs_metanode::StartError::Settings(text) => invalid(text),
+        fusefs_metanode::StartError::Settings(text) | fusefs_metanode::StartError::Networking(PlainText(text)) => {
+            Misuse::error(text)
+        }
         other => other.into(),
     }
 }

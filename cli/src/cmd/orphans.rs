@@ -5,26 +5,18 @@ use crate::{
     show::{self, json},
     table::Table,
 };
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use fusefs_csi_driver::{
     controller::claim_of,
     kube::{Inventory, Origin, connect},
 };
-use fusefs_types::{
-    VolumeId,
-    cluster::{MasterCall, MasterReply, VolumeRecord},
-    units,
-};
+use fusefs_types::{cluster::VolumeRecord, units};
 
 /// Prints each of them with the reason why it is there.
 pub async fn list(cluster: &ClusterClient, as_json: bool) -> Result<()> {
     // In this order: a persistent volume that is made meanwhile is found.
-    let MasterReply::Volumes(volumes) = cluster.call(MasterCall::ListVolumes).await? else {
-        bail!("unexpected answer")
-    };
-    let MasterReply::Publications(publications) = cluster.call(MasterCall::ListPublications(VolumeId(0))).await? else {
-        bail!("unexpected answer")
-    };
+    let volumes = cluster.volumes().await?;
+    let publications = cluster.publications().await?;
     let client = connect().await.context("finding the API server (in a pod, or KUBECONFIG)")?;
     let inventory = Inventory::read(&client).await.context("reading claims and persistent volumes")?;
     let origin = |v: VolumeRecord| inventory.origin(&v, &publications).map(|origin| (v, origin));

@@ -18,7 +18,7 @@ use std::{
 
 const UPDATE: &str = "UPDATE_DOCS=1 scripts/test pages";
 /// Folders with the code of the product.
-const PRODUCT: &[&str] = &["libs", "master", "metanode", "fuse-client", "csi-driver", "cli"];
+const PRODUCT: &[&str] = &["libs", "master", "metanode", "fuse-client", "csi-driver", "admin", "cli"];
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
@@ -278,7 +278,7 @@ const WITHOUT_ROUTE: &[(&[&str], &str)] = &[
     (&["Access", "Pin", "Report"], "Steps of `fusefs backup` and `fusefs fsck`."),
     (&["StoreAccess", "AttachSession"], "Made by metanodes and clients."),
     (&["Sources", "SourceAccess"], "Steps of `fusefs source` and `fusefs import`, and of reading imported files."),
-    (&["OpenSession", "RenewSession", "CloseSession", "Vouch", "MayReturn"], "Made by mounts."),
+    (&["OpenSession", "RenewSession", "CloseSession", "Vouch", "MayReturn", "ConfirmDead"], "Made by mounts."),
     (
         &["AddMounter", "PublishVolume", "UnpublishVolume", "ListPublications", "MountToken", "ProveNode"],
         "Made by the CSI driver.",
@@ -405,14 +405,11 @@ fn troubleshooting_quotes_messages_as_the_code_has_them() {
 }
 
 #[test]
-fn the_page_of_releases_has_the_feature_levels_of_the_code() {
+fn the_page_of_formats_has_the_feature_levels_of_the_code() {
     let source = read("libs/cluster-state/src/level.rs");
     let (_, rest) = source.split_once("pub const LEVEL: u32 = ").unwrap();
     let masters: u32 = rest.split(';').next().unwrap().parse().unwrap();
-    let (partitions, page) = (fusefs_meta_state::LEVEL, read("docs/upgrading/releases.md"));
+    let (partitions, page) = (fusefs_meta_state::LEVEL, read("docs/reference/FORMATS.md"));
     let current = format!("| this version | {masters} | {partitions} |");
-    assert!(page.lines().any(|line| line == current), "docs/upgrading/releases.md lacks the row {current}");
-    let (_, table) = page.split_once("\n## Feature levels\n").unwrap();
-    let levels: Vec<u32> = table.lines().filter_map(|row| row.split('|').nth(1)?.trim().parse().ok()).collect();
-    assert_eq!(levels, (2..=masters.max(partitions)).collect::<Vec<_>>(), "each level needs a row");
+    assert!(page.lines().any(|line| line == current), "docs/reference/FORMATS.md lacks the row {current}");
 }

@@ -1,6 +1,6 @@
 //! `fusefs partition`: where replicas are, and moves by hand.
 
-use super::{recovery, removal::info, volume::expect_volume};
+use super::recovery;
 use crate::{
     args::PartitionCommand,
     cluster::ClusterClient,
@@ -9,14 +9,14 @@ use crate::{
     show::{self, json},
     table::Table,
 };
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use fusefs_types::{
     PartitionId, VolumeId,
-    cluster::{MasterCall, MasterReply, MoveStatus, PartitionStatus, ReplicaStatus},
+    cluster::{MasterCall, MoveStatus, PartitionStatus, ReplicaStatus},
 };
 use std::time::Duration;
 
-/// Between two questions how far it is.
+/// Pause between two progress queries.
 const LOOK: Duration = Duration::from_secs(1);
 
 /// Executes the command.
@@ -25,10 +25,10 @@ pub async fn run(command: PartitionCommand) -> Result<()> {
         PartitionCommand::List { volume, cluster, output } => {
             let cluster = ClusterClient::new(&cluster)?;
             let volume = match volume {
-                Some(name) => expect_volume(cluster.call(MasterCall::GetVolume(name)).await?)?.id,
+                Some(name) => cluster.volume(&name).await?.id,
                 None => VolumeId(0),
             };
-            let partitions = list(&cluster, volume).await?;
+            let partitions = cluster.partitions(volume).await?;
             if output.json {
                 return json(&partitions.iter().map(show::partition_status).collect::<Vec<_>>());
             }
@@ -57,7 +57,7 @@ pub async fn run(command: PartitionCommand) -> Result<()> {
         }
         PartitionCommand::TransferLeader { partition, to, cluster, output } => {
             let place = to.clone().unwrap_or_else(|| "another metanode".into());
-            let call = MasterCall::HandOver(partition, to.unwrap_or_default());
+            let call = MasterCall::TransferLeader(partition, to.unwrap_or_default());
             ClusterClient::new(&cluster)?.call(call).await?;
             if output.json {
                 return json(&Done::LeaderTransferred { partition: partition.0, transferred: true });
@@ -82,15 +82,8 @@ pub async fn run(command: PartitionCommand) -> Result<()> {
     Ok(())
 }
 
-pub(super) async fn list(cluster: &ClusterClient, volume: VolumeId) -> Result<Vec<PartitionStatus>> {
-    match cluster.call(MasterCall::ListPartitions(volume)).await? {
-        MasterReply::Partitions(all) => Ok(all),
-        _ => bail!("unexpected answer"),
-    }
-}
-
 async fn find(cluster: &ClusterClient, partition: PartitionId) -> Result<PartitionStatus> {
-    let found = list(cluster, VolumeId(0)).await?.into_iter().find(|p| p.id == partition);
+    let found = cluster.partitions(VolumeId(0)).await?.into_iter().find(|p| p.id == partition);
     found.with_context(|| format!("there is no partition {partition}; `fusefs partition list` shows them all"))
 }
 
@@ -125,7 +118,7 @@ fn print_list(partitions: &[PartitionStatus]) {
     for p in partitions {
         let leader = p.members.iter().find(|r| r.leads);
         let others: Vec<&str> = p.members.iter().filter(|r| !r.leads).map(|r| r.addr.as_str()).collect();
-        let size = show::bytes(p.members.iter().map(|r| show::present_size(r.state_bytes, r.bytes)).max().unwrap_or(0));
+        let size = show::bytes(p.members.iter().map(|r| r.state_bytes).max().unwrap_or(0));
         let leader = leader.map_or("none", |r| r.addr.as_str());
         table.row([&p.id, &p.volume, &size, &leader, &others.join(" "), &state(p)]);
     }
@@ -162,7 +155,7 @@ async fn follow(cluster: &ClusterClient, partition: PartitionId) -> Result<()> {
     let mut progress = Progress::begin(("copied", "MiB"), 0);
     loop {
         every.tick().await;
-        let info = info(cluster).await.context("the change is committed, but its progress is unavailable")?;
+        let info = cluster.info().await.context("the change is committed, but its progress is unavailable")?;
         let Some(moving) = info.moves.into_iter().find(|m| m.partition == partition) else { break };
         if moving.expected > 0 {
             progress.at(moving.received >> 20, moving.expected >> 20);

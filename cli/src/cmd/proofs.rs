@@ -12,7 +12,7 @@ struct Proofs(TokenReviews);
 #[async_trait]
 impl NodeProofs for Proofs {
     async fn node_of(&self, proof: &str) -> Result<String, MasterRefusal> {
-        let refusal = |error, message| MasterRefusal { error, message, leader: None };
+        let refusal = |error, message| MasterRefusal { error, message, leader: None, cause: None };
         match self.0.node_of(proof).await {
             Ok(Ok(node)) => Ok(node),
             Ok(Err(why)) => Err(refusal(FsError::Unauthenticated, why)),

@@ -7,7 +7,7 @@ use fusefs_types::cluster::{LogEnd, PartitionStatus, ReplicaStatus};
 /// Says what a recovery with the replica on this metanode (empty = that with the longest log) may cost, and asks
 /// whether the user wants it.
 pub(super) fn confirm(p: &PartitionStatus, on: &str, yes: bool) -> Result<()> {
-    // Without any replica that runs there is nothing to ask: the masters refuse the order, and say why.
+    // Without any replica that runs there is nothing to ask: the masters refuse the request, and say why.
     let Some(chosen) = chosen(p, on) else { return Ok(()) };
     crate::out::tell(format_args!("{}", standing(p, chosen)));
     if yes {
@@ -49,7 +49,7 @@ fn standing(p: &PartitionStatus, chosen: &ReplicaStatus) -> String {
     text + "\nIf another disk can be brought back, start its metanode instead: with a majority nothing is lost.\n"
 }
 
-/// What follows, for people.
+/// What follows, as text for operators.
 pub(super) fn next(p: &PartitionStatus, done: bool) -> String {
     let state = if done { "is recovered" } else { "is being recovered; `fusefs status` shows the progress" };
     format!(

@@ -53,7 +53,7 @@ struct Interface {
     settings: BTreeMap<&'static str, (Value, Vec<&'static str>)>,
     /// docs/reference/HTTP.md.
     http: String,
-    /// The source of the masters' answers.
+    /// The source of the masters' responses.
     answers: String,
     /// Samples of `--json` by command.
     samples: BTreeMap<String, Value>,
@@ -233,11 +233,7 @@ fn nothing_that_a_release_offered_has_gone() {
     const KINDS: &str = "answer-key argument chart choice command csi-mount-option csi-parameter json metric \
                          metric-label mount-option query request-key route setting variable";
     let releases = releases();
-    assert!(
-        ["12efeeca", "9895f1cd", "c150cddf"].iter().all(|name| releases.contains_key(*name)),
-        "{:?}",
-        releases.keys()
-    );
+    assert!(releases.contains_key("b7cace5d"), "{:?}", releases.keys());
     for (release, names) in releases {
         let kinds: BTreeSet<&str> = names.iter().filter_map(|line| line.split(' ').next()).collect();
         assert_eq!(kinds, KINDS.split(' ').collect(), "the list of {release} is not whole");
@@ -263,7 +259,7 @@ fn a_removal_from_the_interface_is_named() {
     now.samples.get_mut("info").unwrap()["size"] = "5 KiB".into();
     now.metrics.get_mut("master").unwrap().retain(|metric| metric.name != "fusefs_master_term");
     remove(&mut now.chart["properties"]["fuse"]["properties"], "diskCache");
-    let mut released = releases().remove("12efeeca").unwrap();
+    let mut released = releases().remove("b7cace5d").unwrap();
     let unknown = ["mount-option gone", "csi-mount-option gone", "csi-parameter gone=1"];
     released.extend(unknown.map(String::from));
 
@@ -278,6 +274,7 @@ fn a_removal_from_the_interface_is_named() {
         "setting master lease_ms",
         "route master GET /v1/nodes",
         "request-key master POST /v1/stores path_style",
+        "request-key master POST /v1/stores/{name}/address path_style",
         "answer-key map generation",
         "json fsck $.objects number",
         "json info $.size number",
@@ -294,5 +291,5 @@ fn additions_to_the_interface_and_aliases_for_old_names_pass() {
     now.cli = now.cli.mut_subcommand("metrics", |c| c.name("counters").alias("metrics"));
     now.cli = now.cli.mut_subcommand("mount", |c| c.mut_arg("inode32", |a| a.long("small-inodes").alias("inode32")));
     now.samples.get_mut("fsck").unwrap()["brand_new"] = 1.into();
-    assert_eq!(now.lacks(&releases()["12efeeca"]), Names::new());
+    assert_eq!(now.lacks(&releases()["b7cace5d"]), Names::new());
 }

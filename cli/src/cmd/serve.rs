@@ -1,7 +1,7 @@
 //! `fusefs master` and `fusefs metanode`.
 
 use super::{
-    ending::{EndOrder, outlive_parent},
+    ending::{EndSignal, outlive_parent},
     odd_settings,
 };
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
 use anyhow::Result;
 use fusefs_local_cluster::{SystemClock, SystemRng};
 use fusefs_types::{
-    hooks::planted,
+    hooks::injected,
     limits::{MASTER_PORT, METANODE_PORT},
 };
 use std::{path::Path, sync::Arc};
@@ -87,7 +87,7 @@ pub(super) fn metanode_keys(a: &MetanodeArgs) -> toml::Table {
 }
 
 /// Runs a master until it is told to end.
-pub async fn master(a: MasterArgs, mut end: EndOrder) -> Result<()> {
+pub async fn master(a: MasterArgs, mut end: EndSignal) -> Result<()> {
     let mut settings: fusefs_master::MasterSettings = settings(a.config.as_deref(), MASTER_ENV, master_keys(&a))?;
     complete("listen", [&mut settings.listen], MASTER_PORT)?;
     complete("advertise", [&mut settings.advertise], MASTER_PORT)?;
@@ -106,7 +106,7 @@ pub async fn master(a: MasterArgs, mut end: EndOrder) -> Result<()> {
     };
     let server = tokio::select! {
         biased;
-        () = end.given() => return Ok(()), // it has answered no caller yet
+        () = end.given() => return Ok(()), // it has replied to no caller yet
         server = start => server?,
     };
     #[cfg(target_os = "linux")]
@@ -116,7 +116,7 @@ pub async fn master(a: MasterArgs, mut end: EndOrder) -> Result<()> {
 }
 
 /// Runs a metanode until it is told to end.
-pub async fn metanode(a: MetanodeArgs, mut end: EndOrder) -> Result<()> {
+pub async fn metanode(a: MetanodeArgs, mut end: EndSignal) -> Result<()> {
     let mut settings: fusefs_metanode::MetanodeSettings =
         settings(a.config.as_deref(), METANODE_ENV, metanode_keys(&a))?;
     complete("listen", [&mut settings.listen], METANODE_PORT)?;
@@ -126,7 +126,7 @@ pub async fn metanode(a: MetanodeArgs, mut end: EndOrder) -> Result<()> {
     if settings.masters.is_empty() {
         return Err(missing("masters"));
     }
-    settings.planted = bugs().into();
+    settings.injected = bugs().into();
     warn_of_open_secrets(settings.cluster_token_file.as_deref(), None);
     odd_settings::warn(&settings);
     raise_descriptors();
@@ -151,16 +151,16 @@ fn warn_of_open_secrets(token: Option<&Path>, stores: Option<&Path>) {
     open_secrets(token, stores).iter().for_each(|text| tracing::warn!("{text}"));
 }
 
-/// Bugs that tests plant in this metanode (`FUSEFS_PLANT`), to see that they notice them.
-fn bugs() -> fusefs_metanode::Planted {
-    let mut bugs = fusefs_metanode::Planted::default();
-    bugs.state.no_dedupe = planted("no-dedupe");
-    bugs.state.no_fence = planted("no-fence");
-    bugs.state.no_clip = planted("no-clip");
-    bugs.refuse_ahead = planted("refuse-ahead");
-    bugs.files_apart = planted("files-apart");
-    bugs.opens_no_spilled = planted("opens-no-spilled");
-    let early = planted("packs-early").then_some(1 << 20);
+/// Bugs that tests inject into this metanode (`FUSEFS_PLANT`), to see that they notice them.
+fn bugs() -> fusefs_metanode::Injected {
+    let mut bugs = fusefs_metanode::Injected::default();
+    bugs.state.no_dedupe = injected("no-dedupe");
+    bugs.state.no_fence = injected("no-fence");
+    bugs.state.no_clip = injected("no-clip");
+    bugs.refuse_ahead = injected("refuse-ahead");
+    bugs.files_apart = injected("files-apart");
+    bugs.opens_no_spilled = injected("opens-no-spilled");
+    let early = injected("packs-early").then_some(1 << 20);
     (bugs.pack_above, bugs.waste_min) = (early, early);
     bugs
 }

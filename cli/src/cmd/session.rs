@@ -8,10 +8,10 @@ use crate::{
     show::{self, json},
     table::Table,
 };
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use fusefs_types::{
     SessionId,
-    cluster::{MasterCall, MasterReply, SessionStatus, VolumeRecord},
+    cluster::{MasterCall, SessionStatus},
 };
 use serde_json::Value;
 
@@ -23,8 +23,10 @@ pub async fn run(command: SessionCommand) -> Result<()> {
             if output.json {
                 return json(&sessions.iter().map(in_list).collect::<Vec<_>>());
             }
-            let mut table = Table::new(&["SESSION", "VOLUME", "STATE", "CLIENT"]);
-            sessions.iter().for_each(|(volume, s)| table.row([&s.session, volume, &show::condition(s), &s.client]));
+            let mut table = Table::new(&["SESSION", "VOLUME", "STATE", "TOKEN", "CLIENT"]);
+            for (volume, s) in &sessions {
+                table.row([&s.session, volume, &show::condition(s), &token(s), &s.client]);
+            }
             table.print();
             Ok(())
         }
@@ -50,31 +52,40 @@ pub async fn run(command: SessionCommand) -> Result<()> {
 
 /// Sessions with the names of their volumes; of one volume or of all.
 async fn list(cluster: &ClusterClient, volume: Option<String>) -> Result<Vec<(String, SessionStatus)>> {
-    let call = volume.map_or(MasterCall::ListVolumes, MasterCall::GetVolume);
-    let volumes: Vec<VolumeRecord> = match cluster.call(call).await? {
-        MasterReply::Volumes(all) => all,
-        MasterReply::Volume(one) => vec![one],
-        _ => bail!("unexpected answer"),
+    let volumes = match volume {
+        Some(name) => vec![cluster.volume(&name).await?],
+        None => cluster.volumes().await?,
     };
     let mut found = Vec::new();
     for v in volumes {
-        let MasterReply::Sessions(sessions) = cluster.call(MasterCall::ListSessions(v.id)).await? else {
-            bail!("unexpected answer")
-        };
+        let sessions = cluster.sessions(v.id).await?;
         found.extend(sessions.into_iter().map(|s| (v.name.clone(), s)));
     }
     Ok(found)
 }
 
-/// As JSON, with the name of its volume.
+/// The access token of a session, as text for operators.
+fn token(s: &SessionStatus) -> String {
+    match &s.access {
+        None => "unknown".into(),
+        Some(access) if access.token == 0 => "-".into(),
+        Some(access) => format!("{:016x} {}", access.token, access.name),
+    }
+}
+
+/// As JSON, with the name of its volume and its access token.
 pub(super) fn in_list((volume, s): &(String, SessionStatus)) -> Value {
     let mut value = show::session(s);
     value["volume"] = volume.as_str().into();
+    let access = s.access.as_ref().filter(|access| access.token != 0);
+    value["token"] = access.map(|access| format!("{:016x}", access.token)).into();
+    value["token_name"] = access.map(|access| access.name.as_str()).into();
+    value["suspended"] = s.is_suspended().into();
     value
 }
 
-/// The masters refuse a living client without `force`; the question tells what the end costs. The client, and whether
-/// each partition has carried the end out.
+/// The masters refuse a live client without `force`; the prompt says what the end costs. Returns the client, and
+/// whether each partition has carried the end out.
 async fn end(cluster: &ClusterClient, session: SessionId, force: bool, yes: bool) -> Result<(String, bool)> {
     let found = list(cluster, None).await?.into_iter().find(|(_, s)| s.session == session);
     let (volume, status) =
@@ -86,10 +97,10 @@ async fn end(cluster: &ClusterClient, session: SessionId, force: bool, yes: bool
         status.client
     );
     if !yes {
-        ask_for("end", &question(&volume, &status))?;
+        ask_for("end", &query(&volume, &status))?;
     }
     if let Err(error) = cluster.call(MasterCall::EndSession(session, force)).await {
-        // Partitions that are away hold the answer up, and not the decision.
+        // Unreachable partitions delay the reply, but not the decision.
         let Ok(sessions) = list(cluster, None).await else { return Err(error) };
         if sessions.iter().any(|(_, s)| s.session == session && !s.ending) {
             return Err(error);
@@ -99,7 +110,7 @@ async fn end(cluster: &ClusterClient, session: SessionId, force: bool, yes: bool
     Ok((status.client, true))
 }
 
-fn question(volume: &str, s: &SessionStatus) -> String {
+fn query(volume: &str, s: &SessionStatus) -> String {
     let applications = if s.leased { "Its applications get ESTALE until the volume is mounted again. " } else { "" };
     format!(
         "{} ({}) loses its locks in volume {volume}, and deleted files that it has open. {applications}What it wrote \
@@ -125,12 +136,13 @@ mod tests {
             silent_ms: 300_000,
             attached: Vec::new(),
             ending: false,
+            access: None,
         };
-        let text = question("home", &dead);
+        let text = query("home", &dead);
         for words in ["host pid 7 at /mnt (unresponsive for 5 min)", "locks in volume home", "fusefs journal replay"] {
             assert!(text.contains(words), "{text}");
         }
         assert!(!text.contains("ESTALE"));
-        assert!(question("home", &SessionStatus { leased: true, ..dead }).contains("ESTALE"));
+        assert!(query("home", &SessionStatus { leased: true, ..dead }).contains("ESTALE"));
     }
 }

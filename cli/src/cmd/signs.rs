@@ -1,5 +1,5 @@
-//! What a server tells systemd (sd_notify(3)): that it has started, and from then on signs of life, as long as it gets
-//! on with its work. A server that systemd has not started has no `NOTIFY_SOCKET`, and tells nothing.
+//! What a server sends systemd (sd_notify(3)): that it has started, and from then on signs of life, as long as it gets
+//! on with its work. A server that systemd has not started has no `NOTIFY_SOCKET`, and sends nothing.
 
 use fusefs_listener::gets_on;
 use std::{

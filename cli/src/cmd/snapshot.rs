@@ -12,7 +12,7 @@ use crate::{
     table::Table,
 };
 use anyhow::{Context, Result, ensure};
-use fusefs_master::catalogs::{SnapshotRow, snapshot_rows as rows};
+use fusefs_admin::points::{SnapshotRow, snapshot_rows as rows};
 use fusefs_types::cluster::{MasterCall, point_call::PointCall};
 
 /// The snapshot, and whether this call has taken it.
@@ -59,7 +59,7 @@ pub async fn run(command: SnapshotCommand) -> Result<()> {
             println!("read it with: fusefs backup mount @{name} DIRECTORY");
         }
         SnapshotCommand::List { volume, cluster, output } => {
-            let mut rows = rows(&list_for(&ClusterClient::new(&cluster)?, volume.as_deref()).await?);
+            let mut rows = rows(&list_for(&*ClusterClient::new(&cluster)?, volume.as_deref()).await?);
             rows.retain(|row| volume.as_ref().is_none_or(|volume| *volume == row.volume));
             if output.json {
                 return json(&rows.iter().map(SnapshotRow::value).collect::<Vec<_>>());

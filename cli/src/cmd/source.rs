@@ -2,7 +2,7 @@
 
 mod warnings;
 
-use super::{backup::points_needing, points::expect_backups, store::parse_new_url};
+use super::{backup::points_needing, store::parse_new_url};
 use crate::{
     args::{NewSourceArgs, SourceArgs, SourceCommand},
     cluster::ClusterClient,
@@ -111,8 +111,7 @@ async fn await_points(cluster: &ClusterClient, name: &str) -> Result<()> {
 
 /// The volumes first: a point that is taken later needs no more than they do.
 async fn dependents(cluster: &ClusterClient, source: &SourceStatus) -> Result<Vec<(String, u64)>> {
-    let (name, mut volumes) =
-        (&source.record.place.name, expect_backups(cluster.call(MasterCall::ListBackups).await?)?);
+    let (name, mut volumes) = (&source.record.place.name, cluster.backups().await?);
     volumes.retain(|v| source.families.contains(&v.family));
     let mut all = volumes_needing(cluster, &volumes, name).await?;
     if all.iter().all(|(_, bytes)| *bytes == 0) {

@@ -1,17 +1,14 @@
 //! `fusefs stats`: what a mount has counted until now. `fusefs metrics` has the same of all mounts, some seconds old.
 
 use crate::{args::StatsArgs, show::json};
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::Result;
+pub(super) use fusefs_admin::files::place::{mount_at, unheard};
 use fusefs_mount_host::{
     counts::{ENDS, ERRORS, MountCounts, MountOperation, TimeCounts, write_metrics},
     live,
-    point::{FoundMount, find_mount, mountinfo},
 };
 use serde_json::{Value, json as j};
-use std::{
-    io::ErrorKind,
-    path::{Path, PathBuf},
-};
+use std::path::Path;
 
 /// Lower end of the first bucket, for estimates within it.
 const SHORTEST_NS: f64 = 10_000.0;
@@ -29,30 +26,6 @@ pub fn run(a: &StatsArgs) -> Result<()> {
     write_metrics(&mut text, &[(vec![volume, point.display().to_string()], counts)]);
     print!("{text}");
     Ok(())
-}
-
-/// Mount point and volume of the mount at a path, which may be a symbolic link to the mount point.
-pub(super) fn mount_at(path: &Path) -> Result<(PathBuf, String)> {
-    let found = find_mount(path).context("reading what is mounted")?;
-    let lines = mountinfo::read().context("reading what is mounted")?;
-    if let FoundMount::Ours(point) = found
-        && let Some(volume) = mountinfo::at(&lines, &point).and_then(|line| line.source.strip_prefix("fusefs#"))
-    {
-        return Ok((point, volume.to_owned()));
-    }
-    bail!("no volume is mounted at {}", path.display())
-}
-
-/// Why a mount does not tell what it does.
-pub(super) fn unheard(point: &Path, error: std::io::Error) -> anyhow::Error {
-    if error.kind() == ErrorKind::NotFound {
-        return anyhow!(
-            "the client of {} cannot be asked: only the user who has mounted may ask (root with: sudo -H -u USER), and \
-             one of an earlier version does not listen; see: fusefs upgrade",
-            point.display()
-        );
-    }
-    anyhow::Error::from(error).context(format!("asking the client of {}", point.display()))
 }
 
 /// How long a share of all took at most, in milliseconds: an estimate, because only buckets are counted. None = there

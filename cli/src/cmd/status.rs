@@ -10,7 +10,7 @@ use crate::{
 };
 use anyhow::{Result, bail};
 use fusefs_types::{
-    cluster::{ClusterInfo, MasterCall, MasterRefusal, MasterReply, NodeFault},
+    cluster::{ClusterInfo, NodeFault},
     problems::{CREDENTIAL, EARLIER_VERSION},
 };
 use serde_json::Value;
@@ -22,7 +22,7 @@ const PROBLEMS: u8 = 2;
 /// lost their quorum, there is nothing to wait for.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// Executes the command. Exit code 0: all safe; 2: the cluster answers and has problems; 1: it does not answer, and
+/// Executes the command. Exit code 0: all safe; 2: the cluster responds and has problems; 1: it does not respond, and
 /// what the mounts on this machine know is printed instead.
 pub async fn run(args: StatusArgs) -> Result<ExitCode> {
     let cluster = ClusterClient::new(&args.cluster)?;
@@ -34,7 +34,7 @@ pub async fn run(args: StatusArgs) -> Result<ExitCode> {
         let is_well = status_volume::print(&cluster, name, args.output.json).await?;
         return Ok(if is_well { ExitCode::SUCCESS } else { ExitCode::from(PROBLEMS) });
     }
-    let info = match ask(&cluster).await? {
+    let info = match cluster.info_with_quorum(PATIENCE).await {
         Ok(info) => info,
         Err(refusal) => {
             if refusal.error.is_retryable() {
@@ -51,18 +51,9 @@ pub async fn run(args: StatusArgs) -> Result<ExitCode> {
     Ok(if info.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(PROBLEMS) })
 }
 
-/// What the masters know, or why they do not say it.
-async fn ask(cluster: &ClusterClient) -> Result<Result<ClusterInfo, MasterRefusal>> {
-    match cluster.ask_with_quorum(MasterCall::Info, PATIENCE).await {
-        Ok(MasterReply::Info(info)) => Ok(Ok(info)),
-        Ok(_) => bail!("unexpected answer"),
-        Err(refusal) => Ok(Err(refusal)),
-    }
-}
-
-/// The text for `--watch`, which goes on while no master answers.
+/// The text for `--watch`, which goes on while no master responds.
 async fn now(cluster: &ClusterClient) -> Result<String> {
-    match ask(cluster).await? {
+    match cluster.info_with_quorum(PATIENCE).await {
         Ok(info) => Ok(text(&info)),
         Err(refusal) if refusal.error.is_retryable() => {
             Ok(format!("{}\n{}", one_line(&refusal.message), of_mounts(&local::mounts())))
@@ -91,13 +82,14 @@ pub(super) fn value(info: &ClusterInfo) -> Value {
     value
 }
 
-/// For people. The first line is the answer, and the others are its reasons.
+/// The text for operators. The first line is the verdict, and the others are its reasons.
 pub(super) fn text(info: &ClusterInfo) -> String {
     let notices = info.faults.iter().filter(|f| f.fault.is_notice());
     let (credentials, notices): (Vec<_>, Vec<_>) = notices.partition(|f| f.fault.key == CREDENTIAL);
     let is_build = |f: &&NodeFault| f.fault.key == EARLIER_VERSION && !f.fault.subject.is_empty();
     let (builds, notices): (Vec<_>, Vec<_>) = notices.into_iter().partition(is_build);
-    let (of_masters, others): (Vec<_>, Vec<_>) = notices.into_iter().partition(|f| f.who.starts_with("master "));
+    let (of_masters, others): (Vec<_>, Vec<_>) =
+        notices.into_iter().partition(|f| f.reporter() == fusefs_types::problems::Reporter::Master);
     let lines = |all: &[&NodeFault]| -> String {
         all.iter().map(|f| format!("  {} {}\n", plain(&f.who), plain(&f.fault.text))).collect()
     };
@@ -124,7 +116,7 @@ pub(super) fn text(info: &ClusterInfo) -> String {
         out += "\nno problems: every partition has a leader and all its replicas\n";
     } else {
         out += &format!("\n{} problem(s)\n", info.problems.len());
-        info.problems.iter().for_each(|p| out += &format!("  ! {}\n", plain(p)));
+        info.problems.iter().for_each(|p| out += &format!("  ! {}\n", plain(&p.text)));
     }
     out
 }

@@ -1,6 +1,5 @@
 //! `fusefs status --volume`: one volume, its partitions, and the directories that clients have for themselves there.
 
-use super::{partition, volume::expect_volume};
 use crate::{
     cluster::ClusterClient,
     out::plain,
@@ -8,13 +7,13 @@ use crate::{
     table::Table,
 };
 use anyhow::Result;
-use fusefs_types::cluster::{MasterCall, PartitionStatus, VolumeRecord};
+use fusefs_types::cluster::{PartitionStatus, VolumeRecord};
 use serde_json::{Value, json as j};
 
 /// Prints it. Returns whether each partition has a leader and all its replicas.
 pub(super) async fn print(cluster: &ClusterClient, name: String, as_json: bool) -> Result<bool> {
-    let volume = expect_volume(cluster.call(MasterCall::GetVolume(name)).await?)?;
-    let partitions = partition::list(cluster, volume.id).await?;
+    let volume = cluster.volume(&name).await?;
+    let partitions = cluster.partitions(volume.id).await?;
     if as_json {
         json(&value(&volume, &partitions))?;
     } else {
@@ -52,7 +51,7 @@ fn delegations(p: &PartitionStatus) -> String {
     let Some(leader) = leader(p) else { return "NO LEADER".into() };
     let d = p.delegations;
     format!(
-        "led by {leader}; {} delegations, {} directories awaited by others; so far {} recalls, {} revoked",
-        d.living, d.awaited, d.call_backs, d.revoked
+        "led by {leader}; {} delegations, {} directories awaited by others; so far {} recalls",
+        d.living, d.awaited, d.recalls
     )
 }

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use fusefs_data_path::object::probe::MARKER;
 use fusefs_types::{
     StoreId,
-    cluster::{MasterCall, MasterReply, StoreKind, StoreRecord, StoreSts},
+    cluster::{MasterCall, MountKeys, StoreKind, StoreRecord, StoreSts},
 };
 
 /// Executes the command.
@@ -25,14 +25,14 @@ pub async fn run(command: StoreCommand) -> Result<()> {
             if coding.rekey {
                 coding::follow_key(&cluster, &record).await?;
             }
-            print_added(&add(&cluster, record, keys.given()).await?, output.json)?;
+            print_added(&add(&cluster, keys.apply(record), keys.given()).await?, output.json)?;
         }
         StoreCommand::Rekey { name, key, cluster, output } => {
             print_one(&coding::rekey(&ClusterClient::new(&cluster)?, &name, &key).await?, output.json)?;
         }
-        StoreCommand::Keys { name, keys, whole, cluster, output } => {
-            let sts = (!whole).then(|| keys.given().unwrap_or_default());
-            let store = set_keys(&ClusterClient::new(&cluster)?, &name, sts).await?;
+        StoreCommand::Keys { name, keys, cluster, output } => {
+            let sts = (!keys.whole).then(|| keys.given().unwrap_or_default());
+            let store = ClusterClient::new(&cluster)?.set_store_sts(&name, sts).await?;
             if output.json {
                 return json(&show::store(&store));
             }
@@ -44,7 +44,7 @@ pub async fn run(command: StoreCommand) -> Result<()> {
             print_one(&set_address(&ClusterClient::new(&cluster)?, record).await?, output.json)?;
         }
         StoreCommand::List { cluster, output } => {
-            let (stores, default) = all(&ClusterClient::new(&cluster)?).await?;
+            let (stores, default) = ClusterClient::new(&cluster)?.stores().await?;
             if output.json {
                 return json(&stores.iter().map(|s| in_list(s, default)).collect::<Vec<_>>());
             }
@@ -59,8 +59,7 @@ pub async fn run(command: StoreCommand) -> Result<()> {
             )?;
         }
         StoreCommand::Probe { name, cluster, output } => {
-            let reply = ClusterClient::new(&cluster)?.call(MasterCall::ProbeStore(name)).await?;
-            let MasterReply::Store(store) = reply else { bail!("unexpected answer") };
+            let store = ClusterClient::new(&cluster)?.probe_store(name).await?;
             print_one(&store, output.json)?;
             ensure!(store.probe.iter().all(|c| c.ok || !c.required), "a required check failed");
         }
@@ -86,9 +85,9 @@ pub async fn run(command: StoreCommand) -> Result<()> {
 pub(super) async fn add(cluster: &ClusterClient, record: StoreRecord, sts: Option<StoreSts>) -> Result<StoreRecord> {
     let sse = record.asked_sse().ok().flatten();
     let known = if sse.is_some() { list(cluster).await? } else { Vec::new() };
-    let MasterReply::Store(store) = cluster.call(MasterCall::AddStore(record)).await? else {
-        bail!("unexpected answer")
-    };
+    let keys = sts.clone().map(MountKeys::Sts).or(record.asked_keys());
+    let record = record.asking_for_keys(keys.as_ref());
+    let store = cluster.add_store(record).await?;
     ensure!(
         sse.is_none_or(|sse| sse == store.sse()),
         "store {} is added, but its masters do not know --sse; upgrade them, and repeat the command",
@@ -101,16 +100,18 @@ pub(super) async fn add(cluster: &ClusterClient, record: StoreRecord, sts: Optio
             store.sse()
         );
     }
-    let Some(sts) = sts else { return Ok(store) };
-    let keyed = set_keys(cluster, &store.name, Some(sts)).await;
-    keyed.with_context(|| format!("store {} is added, and its mounts get other keys than were asked for", store.name))
+    if keys.is_none() {
+        return Ok(store);
+    }
+    // The masters leave the STS of a store that exists as it is.
+    let keyed = cluster.set_store_sts(&store.name, sts).await;
+    keyed.with_context(|| format!("store {} exists, and its mounts may get other keys than were asked for", store.name))
 }
 
 async fn remove(cluster: &ClusterClient, name: &str, force: bool) -> Result<()> {
     let id = list(cluster).await?.iter().find(|store| store.name == name).map(|store| store.id);
     // Masters without backups refuse the call.
-    let volumes =
-        cluster.call(MasterCall::ListBackups).await.and_then(super::points::expect_backups).unwrap_or_default();
+    let volumes = cluster.backups().await.unwrap_or_default();
     let sources = super::externals::sources(cluster).await?;
     cluster.call(MasterCall::RemoveStore(name.to_owned(), force)).await?;
     for v in volumes.iter().filter(|v| Some(v.store) == id) {
@@ -126,18 +127,11 @@ async fn remove(cluster: &ClusterClient, name: &str, force: bool) -> Result<()> 
 }
 
 async fn set_address(cluster: &ClusterClient, record: StoreRecord) -> Result<StoreRecord> {
-    let MasterReply::Store(store) = cluster.call(MasterCall::SetStoreAddress(record)).await? else {
-        bail!("unexpected answer")
-    };
-    eprintln!("running mounts keep the old address until: fusefs upgrade MOUNTPOINT");
-    Ok(store)
-}
-
-async fn set_keys(cluster: &ClusterClient, store: &str, sts: Option<StoreSts>) -> Result<StoreRecord> {
-    match cluster.call(MasterCall::SetStoreSts(store.to_owned(), sts)).await? {
-        MasterReply::Store(store) => Ok(store),
-        _ => bail!("unexpected answer"),
+    let store = cluster.set_store_address(record).await?;
+    for check in store.probe.iter().filter(|check| check.name == fusefs_types::cluster::MOUNTS_FOLLOW_CHECK) {
+        eprintln!("warning: {}", check.detail);
     }
+    Ok(store)
 }
 
 /// Says what the keys open that mounts get.
@@ -157,15 +151,7 @@ fn print_keys(store: &StoreRecord) {
 
 /// All stores.
 pub async fn list(cluster: &ClusterClient) -> Result<Vec<StoreRecord>> {
-    Ok(all(cluster).await?.0)
-}
-
-/// All stores, and the one for new volumes that name none.
-async fn all(cluster: &ClusterClient) -> Result<(Vec<StoreRecord>, StoreId)> {
-    match cluster.call(MasterCall::ListStores).await? {
-        MasterReply::Stores(stores, default) => Ok((stores, default)),
-        _ => bail!("unexpected answer"),
-    }
+    Ok(cluster.stores().await?.0)
 }
 
 pub(super) fn in_list(store: &StoreRecord, default: StoreId) -> serde_json::Value {

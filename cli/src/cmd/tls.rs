@@ -1,4 +1,4 @@
-//! `fusefs tls`: certificates for a cluster's own wires.
+//! `fusefs tls`: certificates for a cluster's internal links.
 
 use crate::args::TlsCommand;
 use anyhow::Result;

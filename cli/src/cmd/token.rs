@@ -7,15 +7,15 @@ use crate::{
     show::json,
     table::Table,
 };
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use fusefs_local_cluster::SystemClock;
 use fusefs_types::{
     Clock,
     auth::access_words,
-    cluster::{AccessSpec, AccessStatus, MasterCall, MasterReply},
+    cluster::{AccessSpec, AccessStatus, MasterCall, MasterReply, SessionStatus},
     problems::lasting,
 };
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal};
 
 pub(super) use fusefs_master::http::token_json as in_list;
 
@@ -29,31 +29,46 @@ pub async fn run(command: TokenCommand) -> Result<()> {
         }
         TokenCommand::List { cluster, output } => {
             let cluster = ClusterClient::new(&cluster)?;
-            let MasterReply::Tokens(tokens) = cluster.call(MasterCall::ListTokens).await? else {
-                bail!("unexpected answer")
-            };
+            let tokens = cluster.tokens().await?;
             if output.json {
                 return json(&tokens.iter().map(in_list).collect::<Vec<_>>());
             }
             print_list(&tokens, SystemClock.wall_ns() / 1_000_000_000);
             Ok(())
         }
-        TokenCommand::Revoke { token, cluster, output } => {
-            ClusterClient::new(&cluster)?.call(MasterCall::RevokeToken(token)).await?;
-            let token = format!("{token:016x}");
-            if output.json {
-                return json(&Done::TokenRevoked { token, revoked: true });
-            }
-            println!("{token} is revoked; existing mounts that used it continue: fusefs session list");
-            Ok(())
-        }
+        TokenCommand::Revoke { token, cluster, output } => revoke(token, &cluster, output).await,
     }
 }
 
-/// Makes a token and prints it, alone: people write it into a file.
+async fn revoke(id: u64, cluster: &ClusterArgs, output: Output) -> Result<()> {
+    let sessions = match ClusterClient::new(cluster)?.call(MasterCall::RevokeToken(id)).await? {
+        MasterReply::Sessions(sessions) => sessions,
+        _ => Vec::new(),
+    };
+    let (suspended, unknown): (Vec<_>, Vec<_>) = sessions.into_iter().partition(SessionStatus::is_suspended);
+    let token = format!("{id:016x}");
+    if output.json {
+        json(&Done::TokenRevoked { token, revoked: true })?;
+    } else {
+        println!("{token} is revoked");
+        for s in &suspended {
+            println!("session {} is suspended until its token file has a valid token: {}", s.session, s.client);
+        }
+    }
+    let unknown: Vec<String> = unknown.iter().map(|s| format!("\n  {} {}", s.session, s.client)).collect();
+    ensure!(
+        unknown.is_empty(),
+        "the token is revoked, but these sessions continue, because the masters do not know which token opened them. \
+         End those that used it with `fusefs session end --force`:{}",
+        unknown.concat()
+    );
+    Ok(())
+}
+
+/// Makes a token and prints it, alone: users write it into a file.
 pub async fn create(spec: AccessSpec, cluster: &ClusterArgs, output: Output) -> Result<()> {
-    let reply = ClusterClient::new(cluster)?.call(MasterCall::CreateToken(spec)).await?;
-    let MasterReply::Token(token) = reply else { bail!("unexpected answer") };
+    crate::out::make_private().context("making the output file private")?;
+    let token = ClusterClient::new(cluster)?.create_token(spec).await?;
     let claim = access_words(&token).context("the token is of a newer version; upgrade this program")?;
     let secret = String::from_utf8_lossy(&token).into_owned();
     if output.json {
@@ -61,7 +76,7 @@ pub async fn create(spec: AccessSpec, cluster: &ClusterArgs, output: Output) -> 
         return json(&Done::TokenCreated { token, secret, role, expires_s: claim.expires_s });
     }
     println!("{secret}");
-    if std::io::stderr().is_terminal() && fusefs_wire::authorities(cluster.token_file.as_deref(), false).is_some() {
+    if io::stderr().is_terminal() && fusefs_wire::authorities(cluster.token_file.as_deref(), false).is_some() {
         eprintln!("this cluster uses TLS: its ca.crt must be in the directory of the token file");
     }
     Ok(())

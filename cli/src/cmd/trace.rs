@@ -1,4 +1,4 @@
-//! `fusefs trace`: each call that applications make in a mount. Its client tells of them while this command runs.
+//! `fusefs trace`: each call that applications make in a mount. Its client reports them while this command runs.
 
 use super::stats::{mount_at, ms, unheard};
 use crate::{args::TraceArgs, out, show::bytes};
@@ -65,7 +65,7 @@ fn error(errno: i32) -> Option<String> {
     (errno != 0).then(|| format!("{:?}", Errno::from_raw(errno)))
 }
 
-/// For people: when, how long, who, what.
+/// A line for users: when, how long, who, what.
 fn line(c: &TracedCall) -> String {
     let path = |path: &[u8]| out::plain(&String::from_utf8_lossy(path));
     let mut text = format!(

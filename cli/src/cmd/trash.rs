@@ -1,282 +1,47 @@
-//! `fusefs trash`: what was removed from a directory and is still kept (`docs/design/metadata.md`). All of it goes
-//! through the mount, so that the kernel checks what the user may do there.
+//! `fusefs trash`: what was removed from a directory and is still kept.
 
 use crate::{
     args::{TrashArgs, TrashCommand},
-    place,
-    progress::Progress,
+    out::plain,
+    progress::Terminal,
     show::{bytes, json},
     table::Table,
 };
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
+use fusefs_admin::files::trash::{Row, Trash, TrashOutcome, TrashScope, removed_s};
 use fusefs_local_cluster::SystemClock;
-use fusefs_types::{
-    Clock, FileKind, Ino, limits,
-    problems::lasting,
-    trash::{RemovedId, RemovedName, TRASH_XATTR, read_page},
-};
-use rustix::io::Errno;
+use fusefs_types::{Clock, FileKind, problems::lasting};
 use serde_json::{Value, json as j};
-use std::{
-    collections::BTreeMap,
-    ffi::OsStr,
-    fs,
-    io::{self, ErrorKind},
-    os::unix::{ffi::OsStrExt, fs::MetadataExt},
-    path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
-};
-
-/// Names that are given back or up at the same time. Each waits for a few round trips.
-const AT_ONCE: usize = 16;
+use std::path::Path;
 
 /// Executes the command.
 pub fn run(command: TrashCommand) -> Result<()> {
+    let now_s = || SystemClock.wall_ns() / 1_000_000_000;
+    let read = |a: &TrashArgs| {
+        let scope = TrashScope { dir: &a.dir, recursive: a.recursive, newer: a.newer, older: a.older };
+        Trash::read(&Terminal, scope, now_s())
+    };
     match command {
         TrashCommand::List { from, names, output } => {
-            let (trash, dirs) = (Trash::read(&from)?, places(&from)?);
-            let rows = trash.rows(&dirs, &names, from.recursive);
-            let now_s = SystemClock.wall_ns() / 1_000_000_000;
+            let trash = read(&from)?;
+            let rows = trash.rows(&names, from.recursive);
             if output.json {
                 return json(&rows.iter().map(in_list).collect::<Vec<_>>());
             }
-            print_list(&rows, now_s);
+            print_list(&rows, now_s());
+            Ok(())
         }
         TrashCommand::Restore { from, names, suffix, dry_run, output } => {
-            let (trash, dirs) = (Trash::read(&from)?, places(&from)?);
-            let back = trash.restore(&dirs, &names, &suffix.unwrap_or_default(), dry_run);
+            let back = read(&from)?.restore(&names, &suffix.unwrap_or_default(), dry_run);
             if back.is_empty() || back.iter().any(|outcome| outcome.error.is_some()) {
                 eprintln!("to complete a partly restored directory: fusefs trash restore --recursive DIRECTORY '*'");
             }
-            return report(&back, "restored", dry_run, output.json);
+            report(&back, "restored", dry_run, output.json)
         }
         TrashCommand::Empty { from, names, dry_run, output } => {
-            let (trash, dirs) = (Trash::read(&from)?, places(&from)?);
-            let rows = trash.rows(&dirs, &names, true);
-            let count = NameCount::begin("freed", rows.len());
-            let gone = at_once(&rows, &count, |row| TrashOutcome {
-                path: row.path.clone(),
-                to: None,
-                error: if dry_run { None } else { give_up(row).err().map(|e| e.to_string()) },
-            });
-            drop(count); // its line goes before the result comes
-            return report(&gone, "freed", dry_run, output.json);
+            report(&read(&from)?.empty(&names, dry_run), "freed", dry_run, output.json)
         }
     }
-    Ok(())
-}
-
-/// Removed names, by the directory that they were in, the newest ones last.
-#[derive(Default)]
-struct Trash(BTreeMap<Ino, Vec<RemovedName>>);
-
-/// A removed name with its place.
-pub(super) struct Row<'a> {
-    pub name: &'a RemovedName,
-    pub path: PathBuf,
-    /// Directory that exists: the name has its hidden name there.
-    pub via: &'a Path,
-}
-
-/// What became of a removed name.
-pub(super) struct TrashOutcome {
-    pub path: PathBuf,
-    /// The name that it has now.
-    pub to: Option<PathBuf>,
-    pub error: Option<String>,
-}
-
-impl Trash {
-    fn read(from: &TrashArgs) -> Result<Trash> {
-        let now_s = SystemClock.wall_ns() / 1_000_000_000;
-        let wanted = |n: &RemovedName| {
-            let ago = now_s.saturating_sub(removed_s(n));
-            from.newer.is_none_or(|s| ago < s) && from.older.is_none_or(|s| ago > s)
-        };
-        let (mut all, mut next) = (Trash::default(), Some(RemovedId::default()));
-        let mut value = vec![0; limits::XATTR_VALUE_MAX];
-        while let Some(id) = next {
-            let name = format!("{TRASH_XATTR}{id}");
-            let len = rustix::fs::getxattr(from.dir.as_path(), name.as_str(), &mut value[..])
-                .map_err(|e| refused(e, &from.dir))?;
-            let (names, more) = read_page(&value[..len]).context("the mount sent an unexpected reply")?;
-            names.into_iter().filter(wanted).for_each(|n| all.0.entry(n.parent).or_default().push(n));
-            next = more;
-        }
-        all.0.values_mut().for_each(|names| names.sort_by_key(|n| n.id.removed));
-        Ok(all)
-    }
-
-    fn of(&self, dir: Ino) -> &[RemovedName] {
-        self.0.get(&dir).map(Vec::as_slice).unwrap_or_default()
-    }
-
-    /// What was removed from these directories under one of these names (none = all), with all that was below it if
-    /// `whole`.
-    fn rows<'a>(&'a self, places: &'a [(PathBuf, Ino)], names: &[String], whole: bool) -> Vec<Row<'a>> {
-        let mut rows = Vec::new();
-        for (via, ino) in places {
-            let mut todo = vec![(via.clone(), *ino, true)];
-            while let Some((at, ino, top)) = todo.pop() {
-                for name in self.of(ino).iter().filter(|n| !top || is_meant(n, names)) {
-                    let path = at.join(OsStr::from_bytes(name.name.as_bytes()));
-                    if whole && name.kind == FileKind::Directory {
-                        todo.push((path.clone(), name.id.ino, false));
-                    }
-                    rows.push(Row { name, path, via });
-                }
-            }
-        }
-        rows
-    }
-
-    /// Gives names back, and to directories what was removed from them.
-    fn restore(&self, places: &[(PathBuf, Ino)], names: &[String], suffix: &str, dry_run: bool) -> Vec<TrashOutcome> {
-        let count = NameCount::begin("restored", self.rows(places, names, true).len());
-        let mut todo: Vec<(PathBuf, Ino, bool)> = places.iter().map(|(at, ino)| (at.clone(), *ino, true)).collect();
-        let mut done = Vec::new();
-        while let Some((at, ino, top)) = todo.pop() {
-            let meant = self.of(ino).iter().filter(|n| !top || is_meant(n, names));
-            // Of several with one name the last one.
-            let last: BTreeMap<&[u8], &RemovedName> = meant.map(|n| (n.name.as_bytes(), n)).collect();
-            let last: Vec<&RemovedName> = last.into_values().collect();
-            let back = at_once(&last, &count, |name| give_back(name, &at, suffix, dry_run));
-            let dirs = last.iter().zip(&back).filter(|(name, _)| name.kind == FileKind::Directory);
-            todo.extend(dirs.filter_map(|(name, back)| Some((back.to.clone()?, name.id.ino, false))));
-            done.extend(back);
-        }
-        done
-    }
-}
-
-fn removed_s(name: &RemovedName) -> u64 {
-    name.id.removed.0 / 1_000_000_000
-}
-
-/// Whether a name is asked for. Its time may be over although it is still there, so that trees come back whole.
-fn is_meant(name: &RemovedName, patterns: &[String]) -> bool {
-    let fits = |pattern: &String| matches(pattern.as_bytes(), name.name.as_bytes());
-    name.left_ms > 0 && (patterns.is_empty() || patterns.iter().any(fits))
-}
-
-/// `*` stands for any bytes, and `?` for one.
-fn matches(pattern: &[u8], name: &[u8]) -> bool {
-    let (mut p, mut n, mut star) = (0, 0, None);
-    while n < name.len() {
-        match pattern.get(p) {
-            Some(b'*') => {
-                star = Some((p, n));
-                p += 1;
-            }
-            Some(c) if *c == b'?' || *c == name[n] => (p, n) = (p + 1, n + 1),
-            _ => {
-                // The last star stands for one byte more.
-                let Some((at, from)) = star else { return false };
-                star = Some((at, from + 1));
-                (p, n) = (at + 1, from + 1);
-            }
-        }
-    }
-    pattern[p..].iter().all(|c| *c == b'*')
-}
-
-/// The directory, or all directories below it, too.
-fn places(from: &TrashArgs) -> Result<Vec<(PathBuf, Ino)>> {
-    let top = fs::metadata(&from.dir).with_context(|| from.dir.display().to_string())?;
-    let mut all = vec![(from.dir.clone(), place::inode(&from.dir.join("."), &top))];
-    let mut next = 0;
-    while from.recursive && next < all.len() {
-        let dir = all[next].0.clone();
-        next += 1;
-        let entries = fs::read_dir(&dir).and_then(|entries| entries.collect::<io::Result<Vec<_>>>());
-        let entries = match entries {
-            Ok(entries) => entries,
-            Err(e) => {
-                eprintln!("{}: {e}", dir.display());
-                continue;
-            }
-        };
-        for entry in entries {
-            let found = entry.metadata().ok().filter(|m| m.is_dir() && m.dev() == top.dev());
-            all.extend(found.map(|m| (entry.path(), place::inode(&entry.path(), &m))));
-        }
-    }
-    Ok(all)
-}
-
-fn refused(e: Errno, dir: &Path) -> anyhow::Error {
-    let why = match e {
-        Errno::NODATA | Errno::OPNOTSUPP => {
-            "this is no directory in a volume of fusefs, or the cluster is older than that"
-        }
-        Errno::ACCESS => "only mounts of a whole volume show its trash",
-        _ => return anyhow::Error::new(io::Error::from(e)).context(dir.display().to_string()),
-    };
-    anyhow::anyhow!("{}: {why}", dir.display())
-}
-
-/// How many names are done, and of how many.
-struct NameCount {
-    done: Mutex<(u64, Progress)>,
-    all: u64,
-}
-
-impl NameCount {
-    fn begin(verb: &'static str, all: usize) -> NameCount {
-        NameCount { done: Mutex::new((0, Progress::begin((verb, "names"), 0))), all: all as u64 }
-    }
-
-    fn one_more(&self) {
-        let mut done = self.done.lock().unwrap_or_else(PoisonError::into_inner);
-        let (n, progress) = &mut *done;
-        *n += 1;
-        progress.at(*n, self.all);
-    }
-}
-
-/// Does something for each item, a few at the same time.
-fn at_once<T: Sync, R: Send>(items: &[T], count: &NameCount, work: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    let part = items.len().div_ceil(AT_ONCE).max(1);
-    let work = |item: &T| {
-        let done = work(item);
-        count.one_more();
-        done
-    };
-    let work = &work;
-    std::thread::scope(|s| {
-        let threads: Vec<_> =
-            items.chunks(part).map(|items| s.spawn(move || items.iter().map(work).collect::<Vec<R>>())).collect();
-        threads.into_iter().flat_map(|thread| thread.join().unwrap_or_default()).collect()
-    })
-}
-
-/// The hidden name of a removed one: what happens to it happens to the removed name.
-fn give_up(row: &Row<'_>) -> io::Result<()> {
-    let hidden = row.via.join(row.name.id.hidden_name());
-    if row.name.kind == FileKind::Directory { fs::remove_dir(hidden) } else { fs::remove_file(hidden) }
-}
-
-fn give_back(name: &RemovedName, dir: &Path, suffix: &str, dry_run: bool) -> TrashOutcome {
-    let own = OsStr::from_bytes(name.name.as_bytes());
-    let path = dir.join(own);
-    let rename = |to: &Path| match fs::symlink_metadata(to) {
-        Ok(_) => Err(ErrorKind::AlreadyExists.into()),
-        Err(_) if dry_run => Ok(()),
-        // The cluster looks again, and replaces nothing.
-        Err(_) => fs::rename(dir.join(name.id.hidden_name()), to),
-    };
-    let mut other = own.to_owned();
-    other.push(suffix);
-    let (mut to, mut done): (PathBuf, io::Result<()>) = (path.clone(), rename(&path));
-    if !suffix.is_empty() && done.as_ref().is_err_and(|e| e.kind() == ErrorKind::AlreadyExists) {
-        to = dir.join(other);
-        done = rename(&to);
-    }
-    let error = done.err().map(|e| match e.kind() {
-        ErrorKind::CrossesDevices => "it has other names; restore it where the same quota counts".to_owned(),
-        _ => e.to_string(),
-    });
-    TrashOutcome { path, to: error.is_none().then_some(to), error }
 }
 
 fn print_list(rows: &[Row<'_>], now_s: u64) {
@@ -308,6 +73,11 @@ pub(super) fn outcome(o: &TrashOutcome, dry_run: bool) -> Value {
     j!({"path": o.path.display().to_string(), "to": to, "done": o.error.is_none() && !dry_run, "error": o.error})
 }
 
+/// Any user chooses these names, and root may be the one who reads them.
+fn shown(path: &Path) -> String {
+    plain(&path.display().to_string())
+}
+
 fn report(all: &[TrashOutcome], done: &str, dry_run: bool, as_json: bool) -> Result<()> {
     let failed = all.iter().filter(|o| o.error.is_some()).count();
     if as_json {
@@ -315,9 +85,9 @@ fn report(all: &[TrashOutcome], done: &str, dry_run: bool, as_json: bool) -> Res
     } else {
         for o in all {
             match (&o.error, &o.to) {
-                (Some(e), _) => eprintln!("{}: {e}", o.path.display()),
-                (None, Some(to)) if *to != o.path => println!("{} as {}", o.path.display(), to.display()),
-                (None, _) if dry_run => println!("{}", o.path.display()),
+                (Some(e), _) => eprintln!("{}: {e}", shown(&o.path)),
+                (None, Some(to)) if *to != o.path => println!("{} as {}", shown(&o.path), shown(to)),
+                (None, _) if dry_run => println!("{}", shown(&o.path)),
                 (None, _) => {}
             }
         }
@@ -328,54 +98,5 @@ fn report(all: &[TrashOutcome], done: &str, dry_run: bool, as_json: bool) -> Res
         0 if all.is_empty() => bail!("the trash has no such name of yours; see: fusefs trash list"),
         0 => Ok(()),
         n => bail!("{n} of {} could not be {done}", all.len()),
-    }
-}
-
-#[cfg(test)]
-pub(super) mod tests {
-    use super::*;
-    use fusefs_types::{Hlc, Name};
-
-    pub fn removed(ino: u64, parent: u64, name: &str, kind: FileKind) -> RemovedName {
-        let id = RemovedId { ino: Ino(ino), removed: Hlc(1_790_000_000_000_000_000 + ino) };
-        let name = Name::new(name.to_owned()).unwrap();
-        RemovedName { id, parent: Ino(parent), name, kind, uid: 1000, size: 4096, left_ms: 3_600_000 }
-    }
-
-    #[test]
-    fn patterns_have_stars_and_question_marks() {
-        for (pattern, name) in
-            [("*", ""), ("a*c", "abbc"), ("a*b*c", "aXbYbc"), ("?", "x"), ("**", "x"), ("*.o", ".o.o")]
-        {
-            assert!(matches(pattern.as_bytes(), name.as_bytes()), "{pattern} {name}");
-        }
-        for (pattern, name) in [("", "a"), ("a*c", "abcd"), ("?", ""), ("*a", "b"), ("a", "ab")] {
-            assert!(!matches(pattern.as_bytes(), name.as_bytes()), "{pattern} {name}");
-        }
-        // A pattern that would take for ever if each star were tried with each length.
-        assert!(!matches("*a".repeat(60).as_bytes(), &[b'a'; 59]));
-    }
-
-    #[test]
-    fn a_removed_directory_has_its_files_below_it_and_the_last_of_several_comes_back() {
-        let mut trash = Trash::default();
-        let kinds = (FileKind::Regular, FileKind::Directory);
-        trash.0.insert(
-            Ino(1),
-            vec![removed(5, 1, "f", kinds.0), removed(6, 1, "f", kinds.0), removed(7, 1, "d", kinds.1)],
-        );
-        trash.0.insert(Ino(7), vec![RemovedName { left_ms: 0, ..removed(8, 7, "g", kinds.0) }]);
-        let places = [(PathBuf::from("/nowhere"), Ino(1))];
-        let paths = |names: &[&str], whole| {
-            let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-            let rows = trash.rows(&places, &names, whole);
-            rows.iter().map(|row| row.path.display().to_string()).collect::<Vec<_>>()
-        };
-        assert_eq!(paths(&[], false), ["/nowhere/f", "/nowhere/f", "/nowhere/d"]);
-        assert_eq!(paths(&["d"], true), ["/nowhere/d", "/nowhere/d/g"]);
-        assert_eq!(paths(&["g"], true), [""; 0], "only names in the directory itself");
-        let back = trash.restore(&places, &["*".to_owned()], ".old", true);
-        let back: Vec<_> = back.iter().map(|o| o.to.clone().unwrap().display().to_string()).collect();
-        assert_eq!(back, ["/nowhere/d", "/nowhere/f", "/nowhere/d/g"]);
     }
 }

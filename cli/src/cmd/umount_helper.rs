@@ -1,7 +1,6 @@
-//! `umount.fuse.fusefs` and `umount.fuse`: make umount(8) wait for the final flush, which umount(2) does not.
+//! `umount.fuse.fusefs`: makes umount(8) wait for the final flush, which umount(2) does not.
 //!
-//! umount(8) takes the helper's name from the mount's type. For root's `umount /absolute/path` it reads that type with
-//! statfs(2), which knows no subtypes, so the second name is needed and gets the FUSE mounts of other programs too.
+//! The last release had users link `umount.fuse` to it, so it may get the FUSE mounts of other programs too.
 //! The unmount itself is always left to `umount -i`, with its options, permission checks, messages and exit codes. If
 //! changes remain after the final flush, the helper exits with 32.
 
@@ -29,7 +28,7 @@ pub fn is_umount_helper(args: &[OsString]) -> bool {
 /// Unmounts, and waits for a mount of fusefs as `fusefs umount` does.
 pub fn umount_helper(args: &[OsString]) -> Result<ExitCode> {
     let call = HelperCall::parse(args.get(1..).unwrap_or_default())?;
-    let watched = call.own_point().and_then(|point| Some((mounted::watch(&point)?, copies::device(&point), point)));
+    let watched = call.own_point().map(|point| (mounted::watch(&point), copies::device(&point), point));
     let status = call.command().status().context("running umount -i")?;
     if !status.success() {
         return Ok(status.code().and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from));
@@ -38,8 +37,8 @@ pub fn umount_helper(args: &[OsString]) -> Result<ExitCode> {
     if let Some((mount, device, point)) = watched
         && copies::device(&point) != device
     {
-        let end = mounted::wait(mount);
-        mounted::check(&end).with_context(|| point.display().to_string())?;
+        let end = mount.map_or(Unmounted::Ended, mounted::wait);
+        mounted::check(&end).and_then(|()| mounted::check_left(&point)).with_context(|| point.display().to_string())?;
         if end == (Unmounted::Copied { flushed: false }) {
             eprintln!("fusefs: {}: a copy of the mount is still served, and has pending changes", point.display());
         }

@@ -3,7 +3,7 @@
 use super::golden_tests::sample_cluster;
 use fusefs_types::{
     cluster::{ClusterInfo, Condition, MoveStatus, VolumeRecord, VolumeRemoval},
-    problems::FILES_WAIT,
+    problems::{LEADERLESS, Problem},
 };
 
 fn sentence(info: &ClusterInfo) -> String {
@@ -38,7 +38,7 @@ fn the_worst_volume_decides_whether_the_data_is_safe() {
     let stopped = "I/O is blocked in b, c: start the metanodes that are DOWN.";
     says(&[("a", 3, 1), ("b", 3, 2), ("c", 2, 1), ("d", 1, 0)], stopped);
     let mut info = cluster(&[("a", 3, 0)]);
-    info.problems = vec!["client host: it waits".into(), "its disk is slow".into()];
+    info.problems = vec!["client host: it waits".to_owned().into(), "its disk is slow".to_owned().into()];
     assert_eq!(sentence(&info), "All replicas are up, but not all is well (problems: 2).");
 
     let is = |volumes: &[(&str, u32, u32)]| cluster(volumes).verdict().condition;
@@ -51,9 +51,9 @@ fn the_worst_volume_decides_whether_the_data_is_safe() {
 fn that_files_wait_is_said_before_all_else() {
     let mut info = cluster(&[("a", 3, 1), ("ab", 3, 0)]);
     info.faults = sample_cluster().faults;
-    info.problems = vec!["client host: partition 4: it waits (for 8 s)".into()];
+    info.problems = vec!["client host: partition 4: it waits (for 8 s)".to_owned().into()];
     assert_eq!(sentence(&info), "Applications wait (problems: 1).");
-    info.problems.push(format!("volume ab: partition 5 has no leader; {FILES_WAIT}"));
+    info.problems.push(Problem::of_volume(LEADERLESS, "ab", ": any words"));
     assert_eq!(sentence(&info), "I/O is blocked in ab: a partition has no leader.");
 }
 

@@ -8,8 +8,9 @@ use crate::{
     show::{self, json},
     table::Table,
 };
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use fusefs_admin::volume_in;
 use fusefs_fuse_client::{
     root,
     session::{Attach, open_session},
@@ -20,7 +21,7 @@ use fusefs_types::{
     backup::{BackedVolume, CloneSource, FROM_LABEL, VolumeBackups, source_of},
     cluster::eviction::{evict_after_s, evict_label},
     cluster::{
-        MasterCall, MasterReply, SessionStatus, StoreKind, StoreRecord, VolumeMap, VolumeRecord, VolumeSpec,
+        MasterCall, SessionStatus, StoreKind, StoreRecord, VolumeMap, VolumeRecord, VolumeSpec,
         point_call::{PointCall, Undeletion},
     },
     ops::PartitionUsage,
@@ -53,7 +54,7 @@ pub async fn run(command: VolumeCommand) -> Result<()> {
             let mut labels = Vec::from_iter((trash > 0).then(|| (TRASH_LABEL.to_owned(), trash.to_string())));
             RootDir { uid: owner.0, gid: owner.1, mode }.add_to(&mut labels);
             labels.extend(from.map(|source| (FROM_LABEL.to_owned(), source)));
-            labels.extend(evict_label(evict_after));
+            labels.extend(evict_after.map(evict_label));
             create(VolumeSpec { name, store, capacity, inodes, partitions, replicas, labels }, &cluster, output)
                 .await?;
         }
@@ -111,9 +112,9 @@ async fn expand(
 ) -> Result<()> {
     let inodes = match inodes {
         Some(inodes) => inodes,
-        None => expect_volume(cluster.call(MasterCall::GetVolume(name.clone())).await?)?.inodes,
+        None => cluster.volume(&name).await?.inodes,
     };
-    let volume = expect_volume(cluster.call(MasterCall::ExpandVolume(name, capacity, inodes)).await?)?;
+    let volume = volume_in(cluster.call(MasterCall::ExpandVolume(name, capacity, inodes)).await?)?;
     if output.json {
         return json(&show::volume(&volume));
     }
@@ -122,9 +123,7 @@ async fn expand(
 }
 
 async fn list(cluster: &ClusterClient, output: Output) -> Result<()> {
-    let MasterReply::Volumes(volumes) = cluster.call(MasterCall::ListVolumes).await? else {
-        bail!("unexpected answer")
-    };
+    let volumes = cluster.volumes().await?;
     if output.json {
         return json(&volumes.iter().map(show::volume).collect::<Vec<_>>());
     }
@@ -134,7 +133,7 @@ async fn list(cluster: &ClusterClient, output: Output) -> Result<()> {
 
 async fn create(spec: VolumeSpec, cluster: &ClusterArgs, output: Output) -> Result<()> {
     let (client, name) = (ClusterClient::new(cluster)?, spec.name.clone());
-    let volume = expect_volume(match source_of(&spec.labels) {
+    let volume = volume_in(match source_of(&spec.labels) {
         None => client.call(MasterCall::CreateVolume(spec)).await?,
         Some(_) => {
             let loads = |v: &VolumeBackups| v.name == name && v.state == BackedVolume::Loading;
@@ -188,7 +187,7 @@ async fn undelete(a: UndeleteArgs) -> Result<()> {
     let wish = Undeletion { volume: volume.to_owned(), name: name.to_owned(), family: a.family, point };
     let loads = |v: &VolumeBackups| (v.name == name || name.contains('/')) && v.state == BackedVolume::Loading;
     let (cluster, call) = (ClusterClient::new(&a.cluster)?, MasterCall::Points(PointCall::Undelete(wish)));
-    let back = expect_volume(super::points::await_call(&cluster, call, loads).await?)?;
+    let back = volume_in(super::points::await_call(&cluster, call, loads).await?)?;
     super::externals::warn_of(&cluster, &back.name).await;
     if a.output.json {
         return json(&show::volume(&back));
@@ -254,7 +253,7 @@ async fn set(
         });
     }
     if sets_backup {
-        let now = expect_volume(cluster.call(MasterCall::GetVolume(volume.clone())).await?)?;
+        let now = cluster.volume(&volume).await?;
         println!("backup of {volume}: {}", show::schedule(now.backup.schedule));
     }
     if let Some(replicas) = replicas {
@@ -308,14 +307,6 @@ pub async fn session(volume: &str, masters: Vec<String>, credential: Bytes) -> R
     Ok(open_session(&settings, components, Attach { mount, session: SessionId(0), token }).await?)
 }
 
-/// The volume in an answer.
-pub fn expect_volume(reply: MasterReply) -> Result<VolumeRecord> {
-    match reply {
-        MasterReply::Volume(v) => Ok(v),
-        _ => bail!("unexpected answer"),
-    }
-}
-
 /// Whether a command that scripts run without `--yes` asks for confirmation.
 pub(super) fn may_ask(yes: bool, output: Output) -> bool {
     use std::io::{stderr, stdin, stdout};
@@ -338,8 +329,7 @@ async fn confirm_schedule(
     let mut backups = Vec::from_iter(points.filter(|point| point.is_backup));
     let mut which = String::new();
     if let Some(keep_ms) = keep_ms.filter(|_| every_s != Some(0)) {
-        let before =
-            expect_volume(cluster.call(MasterCall::GetVolume(name.to_owned())).await?)?.backup.schedule.keep_ms;
+        let before = cluster.volume(name).await?.backup.schedule.keep_ms;
         let now_ns = components().clock.wall_ns();
         backups.pop(); // the newest never expires
         backups.retain(|point| keep_ms < before && now_ns.saturating_sub(point.at_ns) / 1_000_000 > keep_ms);
@@ -354,7 +344,7 @@ async fn confirm_schedule(
 /// Asks before a shorter retention purges files from the trash. Only the partitions know their ages.
 async fn confirm_trash(name: &str, keep_s: Option<u64>, cluster: &ClusterArgs) -> Result<()> {
     let Some(keep_s) = keep_s else { return Ok(()) };
-    let volume = expect_volume(ClusterClient::new(cluster)?.call(MasterCall::GetVolume(name.to_owned())).await?)?;
+    let volume = ClusterClient::new(cluster)?.volume(name).await?;
     let count = volume.usage.trash_inodes;
     if count == 0 || keep_s >= kept_seconds(&volume.labels).unwrap_or(0) {
         return Ok(());
@@ -367,9 +357,9 @@ async fn confirm_trash(name: &str, keep_s: Option<u64>, cluster: &ClusterArgs) -
 }
 
 /// Goes on only when the user at the terminal types `word`.
-pub fn ask_for(word: &str, question: &str) -> Result<()> {
+pub fn ask_for(word: &str, query: &str) -> Result<()> {
     ensure!(std::io::stdin().is_terminal(), NEEDS_YES);
-    crate::out::tell(format_args!("{question} Type `{word}`: "));
+    crate::out::tell(format_args!("{query} Type `{word}`: "));
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
     ensure!(line.trim() == word, "nothing was done");
@@ -401,11 +391,9 @@ fn keys_of_mounts(store: &StoreRecord, volume: &VolumeRecord) -> Option<&'static
 }
 
 async fn show_one(name: &str, cluster: &ClusterClient, as_json: bool) -> Result<()> {
-    let volume = expect_volume(cluster.call(MasterCall::GetVolume(name.to_owned())).await?)?;
-    let MasterReply::Map(map) = cluster.call(MasterCall::GetMap(volume.id)).await? else { bail!("unexpected answer") };
-    let MasterReply::Sessions(sessions) = cluster.call(MasterCall::ListSessions(volume.id)).await? else {
-        bail!("unexpected answer")
-    };
+    let volume = cluster.volume(name).await?;
+    let map = cluster.map(volume.id).await?;
+    let sessions = cluster.sessions(volume.id).await?;
     let store = super::store::list(cluster).await?.into_iter().find(|s| s.id == volume.store);
     let usage = cluster.partition_usage(&map).await;
     if as_json {

@@ -12,7 +12,7 @@ use tokio::time::{MissedTickBehavior, interval};
 const REDRAW_EVERY: Duration = Duration::from_secs(2);
 /// Between two lines elsewhere.
 const LINE_EVERY: Duration = Duration::from_secs(10);
-/// Rows and columns of a terminal that does not tell them.
+/// Rows and columns of a terminal that does not report them.
 const USUAL_SIZE: (usize, usize) = (24, 80);
 /// Back to the upper left corner, and erases everything.
 const ERASE: &str = "\x1b[H\x1b[J";

@@ -1,4 +1,4 @@
-//! openraft calls it an error when a server does not answer: hundreds of lines while servers are restarted one by one.
+//! openraft calls it an error when a server does not respond: hundreds of lines while servers are restarted one by one.
 //! With `openraft=error`, as in the default filter, these are left out. `fusefs status` names servers that are away.
 
 use super::message;
@@ -7,7 +7,7 @@ use tracing_subscriber::{Layer, layer::Context};
 
 /// The filter that asks for raft's own errors only.
 const OWN_ERRORS: &str = "openraft=error";
-/// Module and text of errors that only say that another server did not answer (openraft 0.9.26).
+/// Module and text of errors that only say that another server did not respond (openraft 0.9.26).
 const UNANSWERED: &[(&str, &str)] = &[
     ("openraft::replication", "RPCError"),
     ("openraft::core::raft_core", "timeout"),

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-/// A server ends within this time of its order.
+/// A server ends within this time of the request to end.
 const END_MAX: Duration = Duration::from_secs(30);
 
 #[test]

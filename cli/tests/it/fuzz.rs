@@ -1,4 +1,4 @@
-//! Every command with missing, odd and hostile arguments: no panic, one line that steers no terminal, and the right
+//! Every command with missing, odd and malicious arguments: no panic, one line that steers no terminal, and the right
 //! exit code. The commands and flags are those of `--help`, so a new one takes part by itself.
 
 use crate::{Ended, Home};

@@ -1,4 +1,4 @@
-//! The program `fusefs` as people and scripts call it. No test here needs a cluster, a mount or root.
+//! The program `fusefs` as users and scripts call it. No test here needs a cluster, a mount or root.
 
 #![cfg(target_os = "linux")]
 

@@ -1,4 +1,4 @@
-//! Messages that keep people from a mistake.
+//! Messages that keep users from a mistake.
 
 use crate::Home;
 

@@ -69,7 +69,7 @@ impl Imports {
                 None if running >= RUNNING_MAX => return Err(Fault::aborted("other imports come first")),
                 None => {
                     let (sender, result) = watch::channel(None);
-                    tokio::spawn(async move { sender.send_replace(Some(work.await)) });
+                    tokio::spawn(async move { sender.send_replace(Some(crate::panics::contained(work).await)) });
                     result
                 }
             };

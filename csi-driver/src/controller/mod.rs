@@ -1,6 +1,5 @@
 //! The controller service: volumes of the cluster and the nodes that may mount them. It keeps nothing but notes of
-//! calls under way: every answer comes from the masters, so it may be restarted, run twice, or lose an answer at any
-//! time.
+//! calls under way: every reply comes from the masters, so it may be restarted, run twice, or lose a reply at any time.
 
 mod imports;
 mod list;
@@ -15,9 +14,9 @@ mod source;
 mod volume;
 
 use crate::{
-    answer::answer,
     cluster::{Cluster, Masters},
     inflight::Inflight,
+    reply::reply,
 };
 use async_trait::async_trait;
 use fusefs_proto::csi::{self, controller_service_capability as capability, *};
@@ -139,12 +138,12 @@ impl Controller {
 impl csi::controller_server::Controller for Controller {
     async fn create_volume(&self, r: Request<CreateVolumeRequest>) -> RpcResult<CreateVolumeResponse> {
         let r = r.into_inner();
-        answer("CreateVolume", &r.name, self.create(&r)).await
+        reply("CreateVolume", &r.name, self.create(&r)).await
     }
 
     async fn delete_volume(&self, r: Request<DeleteVolumeRequest>) -> RpcResult<DeleteVolumeResponse> {
         let r = r.into_inner();
-        answer("DeleteVolume", &r.volume_id, self.delete(&r)).await
+        reply("DeleteVolume", &r.volume_id, self.delete(&r)).await
     }
 
     async fn controller_publish_volume(
@@ -152,7 +151,7 @@ impl csi::controller_server::Controller for Controller {
         r: Request<ControllerPublishVolumeRequest>,
     ) -> RpcResult<ControllerPublishVolumeResponse> {
         let r = r.into_inner();
-        answer("ControllerPublishVolume", &r.volume_id, self.publish(&r)).await
+        reply("ControllerPublishVolume", &r.volume_id, self.publish(&r)).await
     }
 
     async fn controller_unpublish_volume(
@@ -160,7 +159,7 @@ impl csi::controller_server::Controller for Controller {
         r: Request<ControllerUnpublishVolumeRequest>,
     ) -> RpcResult<ControllerUnpublishVolumeResponse> {
         let r = r.into_inner();
-        answer("ControllerUnpublishVolume", &r.volume_id, self.unpublish(&r)).await
+        reply("ControllerUnpublishVolume", &r.volume_id, self.unpublish(&r)).await
     }
 
     async fn validate_volume_capabilities(
@@ -168,17 +167,17 @@ impl csi::controller_server::Controller for Controller {
         r: Request<ValidateVolumeCapabilitiesRequest>,
     ) -> RpcResult<ValidateVolumeCapabilitiesResponse> {
         let r = r.into_inner();
-        answer("ValidateVolumeCapabilities", &r.volume_id, self.validate(&r)).await
+        reply("ValidateVolumeCapabilities", &r.volume_id, self.validate(&r)).await
     }
 
     async fn list_volumes(&self, r: Request<ListVolumesRequest>) -> RpcResult<ListVolumesResponse> {
         let r = r.into_inner();
-        answer("ListVolumes", "", self.list(&r)).await
+        reply("ListVolumes", "", self.list(&r)).await
     }
 
     async fn get_capacity(&self, r: Request<GetCapacityRequest>) -> RpcResult<GetCapacityResponse> {
         let r = r.into_inner();
-        answer("GetCapacity", "", self.capacity(&r)).await
+        reply("GetCapacity", "", self.capacity(&r)).await
     }
 
     async fn controller_get_capabilities(
@@ -193,7 +192,7 @@ impl csi::controller_server::Controller for Controller {
         r: Request<ControllerExpandVolumeRequest>,
     ) -> RpcResult<ControllerExpandVolumeResponse> {
         let r = r.into_inner();
-        answer("ControllerExpandVolume", &r.volume_id, self.expand(&r)).await
+        reply("ControllerExpandVolume", &r.volume_id, self.expand(&r)).await
     }
 
     async fn controller_get_volume(
@@ -201,27 +200,27 @@ impl csi::controller_server::Controller for Controller {
         r: Request<ControllerGetVolumeRequest>,
     ) -> RpcResult<ControllerGetVolumeResponse> {
         let r = r.into_inner();
-        answer("ControllerGetVolume", &r.volume_id, self.get(&r)).await
+        reply("ControllerGetVolume", &r.volume_id, self.get(&r)).await
     }
 
     async fn create_snapshot(&self, r: Request<CreateSnapshotRequest>) -> RpcResult<CreateSnapshotResponse> {
         let r = r.into_inner();
-        answer("CreateSnapshot", &r.name, self.take_snapshot(&r)).await
+        reply("CreateSnapshot", &r.name, self.take_snapshot(&r)).await
     }
 
     async fn delete_snapshot(&self, r: Request<DeleteSnapshotRequest>) -> RpcResult<DeleteSnapshotResponse> {
         let r = r.into_inner();
-        answer("DeleteSnapshot", &r.snapshot_id, self.drop_snapshot(&r)).await
+        reply("DeleteSnapshot", &r.snapshot_id, self.drop_snapshot(&r)).await
     }
 
     async fn list_snapshots(&self, r: Request<ListSnapshotsRequest>) -> RpcResult<ListSnapshotsResponse> {
         let r = r.into_inner();
-        answer("ListSnapshots", "", self.page_of_snapshots(&r)).await
+        reply("ListSnapshots", "", self.page_of_snapshots(&r)).await
     }
 
     async fn get_snapshot(&self, r: Request<GetSnapshotRequest>) -> RpcResult<GetSnapshotResponse> {
         let r = r.into_inner();
-        answer("GetSnapshot", &r.snapshot_id, self.find_snapshot(&r)).await
+        reply("GetSnapshot", &r.snapshot_id, self.find_snapshot(&r)).await
     }
 
     async fn controller_modify_volume(
@@ -229,6 +228,6 @@ impl csi::controller_server::Controller for Controller {
         r: Request<ControllerModifyVolumeRequest>,
     ) -> RpcResult<ControllerModifyVolumeResponse> {
         let r = r.into_inner();
-        answer("ControllerModifyVolume", &r.volume_id, self.modify(&r)).await
+        reply("ControllerModifyVolume", &r.volume_id, self.modify(&r)).await
     }
 }

@@ -14,9 +14,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::Instant;
 use tonic::Code;
 
-/// How long a promise counts after a call that got no answer: the masters may still be making the volume.
+/// How long a promise counts after a call that got no reply: the masters may still be making the volume.
 const UNKNOWN_FOR: Duration = Duration::from_secs(600);
-/// Most promises at once: those of calls that run, and those without an answer.
+/// Most promises at once: those of calls that run, and those without a reply.
 const PROMISES_MAX: usize = 2 * INFLIGHT_MAX;
 
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +55,7 @@ impl Promises {
 
     fn note(&self, volume: &str, bytes: u64) -> CsiResult<Noted> {
         let mut notes = self.shared.notes.lock();
-        // An earlier call for this volume may have had no answer, and may have asked for more.
+        // An earlier call for this volume may have had no reply, and may have requested more.
         let before = notes.get(volume).map(|p| p.bytes);
         if before.is_none() && notes.len() >= PROMISES_MAX {
             return Err(Fault::aborted("too many volumes are being created; try again"));
@@ -112,11 +112,11 @@ impl Controller {
             }
             self.promises.note(volume.as_str(), capacity)?
         };
-        let answer = call.await;
-        if !answer.as_ref().is_err_and(unknown) {
+        let reply = call.await;
+        if !reply.as_ref().is_err_and(unknown) {
             self.promises.forget(volume);
         }
-        Ok(answer)
+        Ok(reply)
     }
 
     /// Bytes of the pool that are promised to no volume; None without a pool.
@@ -151,10 +151,10 @@ mod tests {
     async fn a_promise_without_an_answer_counts_for_a_while() {
         let promises = Promises::default();
         let (a, b) = (VolumeName::parse("vol-a").expect("a name"), VolumeName::parse("vol-b").expect("a name"));
-        let answered = promises.note(a.as_str(), 1).expect("noted");
+        let replied = promises.note(a.as_str(), 1).expect("noted");
         let lost = promises.note(b.as_str(), 2).expect("noted");
         promises.forget(&a);
-        drop((answered, lost));
+        drop((replied, lost));
         let count = |volume: &VolumeName| promises.now().get(volume.as_str()).copied();
         assert_eq!((count(&a), count(&b)), (None, Some(2)));
         let again = promises.note(b.as_str(), 1).expect("noted");

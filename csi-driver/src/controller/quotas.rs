@@ -1,5 +1,5 @@
 //! Quotas of volumes that are a directory of another one. Their persistent volumes are made by hand, so the driver
-//! first hears of one when it is published.
+//! first learns of one when it is published.
 
 use super::Controller;
 use crate::{

@@ -80,6 +80,7 @@ impl Controller {
                     error: FsError::Unavailable,
                     message: waits(wanted, least, alive),
                     leader: None,
+                    cause: None,
                 });
             }
             sleep_until(until.min(now + LOOK)).await;

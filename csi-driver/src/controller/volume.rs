@@ -75,7 +75,7 @@ pub fn installation_of(v: &VolumeRecord) -> Option<&str> {
     label(v, LABEL_INSTALLATION)
 }
 
-/// The volume in answers. The same volume always looks the same. Its context is for the nodes that mount it.
+/// The volume in replies. The same volume always looks the same. Its context is for the nodes that mount it.
 pub(super) fn shown(id: String, v: &VolumeRecord) -> Volume {
     let words = label(v, LABEL_PARAMETERS).unwrap_or_default().split(' ').filter_map(|word| word.split_once('='));
     let context = words
@@ -172,7 +172,7 @@ impl Controller {
         labels.extend(parameters.memory.map(|bytes| (LABEL_MEMORY.to_owned(), bytes.to_string())));
         labels.extend(parameters.disk_cache.map(|bytes| (LABEL_DISK_CACHE.to_owned(), bytes.to_string())));
         labels.extend((parameters.trash > 0).then(|| (TRASH_LABEL.to_owned(), parameters.trash.to_string())));
-        labels.extend(evict_label(parameters.evict_after));
+        labels.extend(parameters.evict_after.map(evict_label));
         labels.extend(parameters.purge.then(|| (PURGE_LABEL.to_owned(), "true".to_owned())));
         labels.extend(installation.map(|id| (LABEL_INSTALLATION.to_owned(), id)));
         labels.extend(source_label(r.volume_content_source.as_ref())?.map(|source| (FROM_LABEL.to_owned(), source)));

@@ -1,4 +1,4 @@
-//! Calls to the API server. Each ends within seconds; a call without an answer may have been executed.
+//! Calls to the API server. Each ends within seconds; a call without a response may have been executed.
 
 use super::names;
 use async_trait::async_trait;
@@ -15,7 +15,7 @@ use kube::{
     api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions, WatchEvent, WatchParams},
 };
 use serde_json::json;
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until},
@@ -23,9 +23,9 @@ use tokio::{
 
 /// How long a connection may take.
 const CONNECT: Duration = Duration::from_secs(1);
-/// How long a question for a Node may take.
+/// How long a request for a Node may take.
 const NODE_CALL: Duration = Duration::from_secs(2);
-/// Pauses between such questions while there is no answer.
+/// Pauses between such requests while there is no response.
 const NODE_RETRY_FIRST: Duration = Duration::from_millis(250);
 const NODE_RETRY_MOST: Duration = Duration::from_secs(15);
 /// Objects in one page of a list.
@@ -55,7 +55,7 @@ pub enum ApiError {
     /// The server refuses the call. Repeating it does not help until its roles, quotas or policies change.
     #[error("refused: {0}")]
     Refused(String),
-    /// No answer, or none that says what happened.
+    /// No response, or none that says what happened.
     #[error("the API server does not answer: {0}")]
     Unavailable(String),
 }
@@ -144,8 +144,6 @@ pub struct Update {
     pub restarts: i32,
     /// The pod's controller (in its owner references), when it has none yet.
     pub owner: Option<OwnerReference>,
-    /// Labels that the pod gets besides its own.
-    pub labels: BTreeMap<String, String>,
 }
 
 /// Connects as in a pod, or as KUBECONFIG says.
@@ -157,7 +155,7 @@ pub async fn connect() -> ApiResult<Client> {
 /// Connects. Nothing is sent yet.
 pub fn connect_with(mut config: Config) -> ApiResult<Client> {
     config.connect_timeout = Some(CONNECT);
-    // The callers of [`Pods`] deal with lost answers themselves.
+    // The callers of [`Pods`] deal with lost responses themselves.
     config.default_retry = false;
     Ok(Client::try_from(config)?)
 }
@@ -279,13 +277,10 @@ impl Pods for KubePods {
     }
 
     async fn update(&self, name: &str, uid: &str, update: &Update) -> ApiResult<()> {
-        let Update { version, image, generation, restarts, owner, labels } = update;
-        let mut annotations =
-            json!({ names::RESTARTS: restarts.to_string(), names::GENERATION: generation.to_string() });
-        // Earlier versions made pods without some of these.
-        names::AUTOSCALER.iter().for_each(|(key, value)| annotations[*key] = json!(value));
+        let Update { version, image, generation, restarts, owner } = update;
+        let annotations = json!({ names::RESTARTS: restarts.to_string(), names::GENERATION: generation.to_string() });
         let mut patch = json!({
-            "metadata": { "uid": uid, "resourceVersion": version, "annotations": annotations, "labels": labels },
+            "metadata": { "uid": uid, "resourceVersion": version, "annotations": annotations },
             "spec": { "containers": [{ "name": super::pod::CONTAINER, "image": image }] },
         });
         if let Some(owner) = owner {
@@ -304,8 +299,6 @@ impl Pods for KubePods {
         let Some((sets, name)) = &self.plugins else { return Ok(true) };
         match within(self.limit, sets.get_opt(name)).await {
             Ok(set) => Ok(set.is_none_or(|set| rolled_out(&set))),
-            // The roles are of an earlier version.
-            Err(ApiError::Refused(_)) => Ok(true),
             Err(error) => Err(error),
         }
     }

@@ -1,5 +1,5 @@
-//! What the API server says is attached to a node. The node plugin asks when its own records are gone and no master
-//! answers.
+//! What the API server says is attached to a node. The node plugin queries it when its own records are gone and no
+//! master responds.
 
 use super::api::{ApiError, ApiResult, list_all, within};
 use crate::{
@@ -28,7 +28,7 @@ pub struct Attachment {
     pub volume: String,
     /// Persistent volume.
     pub persistent_volume: String,
-    /// What the controller answered: the publish context, with the attach generation.
+    /// What the controller returned: the publish context, with the attach generation.
     pub context: BTreeMap<String, String>,
     /// The controller has published it to the node.
     pub attached: bool,

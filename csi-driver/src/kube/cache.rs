@@ -1,4 +1,4 @@
-//! What the API server has told about fuse pods: one list, then a watch. While the server is away, the last known pods
+//! What the API server has sent about fuse pods: one list, then a watch. While the server is away, the last known pods
 //! stay.
 
 use super::api::{ApiError, ApiResult, Change, PodList, Pods};

@@ -1,15 +1,15 @@
-//! Tells of volumes that the driver made and nothing needs: their claims were deleted while they were being made, and
-//! no process remembered them. It removes them if it is told to.
+//! Reports volumes that the driver made and nothing needs: their claims were deleted while they were being made, and no
+//! process remembered them. It removes them if it is configured to.
 //!
 //! A volume goes only when all of this holds:
 //! - its record says that this driver made it for this Kubernetes cluster;
-//! - for the whole grace, every look found neither a persistent volume, nor its claim, nor a node that may mount it;
-//!   a look without a complete answer of the API server and the masters does not count;
-//! - another such look came right before;
+//! - for the whole grace, every check found neither a persistent volume, nor its claim, nor a node that may mount it;
+//!   a check without a complete reply from the API server and the masters does not count;
+//! - another such check came right before;
 //! - each of its partitions says that no client has ever changed anything in it;
 //! - the masters find no session and no publication when they delete it, and no call of this driver works on it.
 //!
-//! So what people have written is never removed, whatever else goes wrong.
+//! So what users have written is never removed, whatever else goes wrong.
 
 use super::{
     election::Standing,
@@ -33,13 +33,13 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-/// How long masters or partitions may take to answer before a removal.
+/// How long masters or partitions may take to reply before a removal.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// When a volume counts as forgotten, and what happens then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
-    /// Remove it. Otherwise it is only told.
+    /// Remove it. Otherwise it is only reported.
     pub remove: bool,
     /// How long every look must have found that nothing needs it.
     pub grace: Duration,
@@ -59,7 +59,7 @@ impl Default for Rules {
 /// Asks the partitions of a volume.
 #[async_trait]
 pub trait Partitions: Send + Sync + 'static {
-    /// Counters of every partition, from its leader. An error when one does not answer.
+    /// Counters of every partition, from its leader. An error when one does not respond.
     async fn usage(&self, volume: VolumeId) -> Result<Vec<PartitionUsage>, String>;
 }
 
@@ -125,7 +125,7 @@ enum Settled {
 struct CollectorTask {
     tools: Tools,
     rules: Rules,
-    /// Since when every look has found a volume forgotten, or since when it was told last.
+    /// Since when every check has found a volume forgotten, or when it was last reported.
     since: BTreeMap<VolumeId, Instant>,
     /// The last whole look.
     last: Option<Instant>,
@@ -231,7 +231,7 @@ impl CollectorTask {
         deleted.map(|()| Settled::Removed).map_err(|refused| refused.message)
     }
 
-    /// In the log, and as an event of the claim that there was: people look for what became of it in its namespace.
+    /// Reports in the log, and as an event of the former claim: users look for what became of it in its namespace.
     async fn tell(&self, v: &VolumeRecord, reason: &str, what: &str) {
         let claim = claim_of(v);
         let of = claim.as_ref().map_or_else(String::new, |(namespace, name)| format!("{namespace}/{name}"));

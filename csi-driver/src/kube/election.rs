@@ -79,7 +79,7 @@ impl Standing {
         self.until.lock().is_some_and(|until| until > Instant::now())
     }
 
-    /// Tells the holder that publications changed, if that is another process.
+    /// Notifies the holder that publications changed, if that is another process.
     pub fn call(&self) {
         if !self.leads() {
             self.wanted.notify_one();
@@ -197,7 +197,7 @@ fn version(lease: &Lease) -> u64 {
     lease.metadata.resource_version.as_ref().and_then(|v| v.parse().ok()).unwrap_or(u64::MAX)
 }
 
-/// What a watch tells about the lease. After an error the lease has to be read again.
+/// What a watch reports about the lease. After an error the lease has to be read again.
 type News = BoxStream<'static, ApiResult<Lease>>;
 
 #[derive(Clone)]
@@ -337,7 +337,7 @@ impl Elector {
 
     async fn step(&mut self) -> ApiResult<()> {
         if !self.fresh {
-            // Nothing is newer than this answer. A smaller version means that the server was restored.
+            // Nothing is newer than this response. A smaller version means that the server was restored.
             let found = self.leases.get().await?;
             self.seen =
                 self.seen.take().filter(|(known, _)| found.as_ref().is_some_and(|f| version(f) >= version(known)));
@@ -369,8 +369,8 @@ impl Elector {
         Ok(())
     }
 
-    /// Makes this process the holder. The time is for people; its change tells the other controllers that the holder
-    /// lives.
+    /// Makes this process the holder. The time is for operators; its change shows the other controllers that the holder
+    /// is alive.
     fn sign(&self, lease: &mut Lease) {
         lease.metadata.name = Some(LEASE.to_owned());
         let spec = lease.spec.get_or_insert_default();
@@ -387,7 +387,7 @@ impl Elector {
         spec.renew_time = at;
     }
 
-    /// Takes over what the server has told, unless a newer version is known.
+    /// Takes over what the server has sent, unless a newer version is known.
     fn learn(&mut self, lease: Lease) {
         let before = self.seen.take();
         if let Some((known, _)) = &before

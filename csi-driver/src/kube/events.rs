@@ -1,4 +1,4 @@
-//! Events that people see with `kubectl describe`. Those of a node plugin are on the claim of the volume, else on its
+//! Events that users see with `kubectl describe`. Those of a node plugin are on the claim of the volume, else on its
 //! persistent volume, else on the node. The plugin never waits for them. There are few per volume; the log has all of
 //! them. The controller's are on claims.
 
@@ -326,7 +326,7 @@ impl Writer {
         }
     }
 
-    /// Tries again while the API server is away. A lost answer makes no second event: the name is the same.
+    /// Retries while the API server is unreachable. A lost response makes no second event: the name is the same.
     async fn write_patiently(&mut self, event: &Event, count: i32) -> ApiResult<()> {
         let happened = self.clock.wall_ns();
         let mut pause = Duration::from_millis(500);

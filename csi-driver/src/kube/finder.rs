@@ -1,4 +1,4 @@
-//! Finds the fuse pods of a node. While the API server is away, the pods that the watch has told of stay known.
+//! Finds the fuse pods of a node. While the API server is away, the pods that the watch has reported stay known.
 
 use super::{
     api::{ApiError, Pods},
@@ -16,10 +16,10 @@ use parking_lot::Mutex;
 use std::{collections::HashMap, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
-/// Between two questions for the same pod while the watch is broken: a mount without a client asks several times a
-/// second.
+/// Pause between two requests for the same pod while the watch is broken: a mount without a client looks for its pod
+/// several times a second.
 const ASK: Duration = Duration::from_secs(1);
-/// Most pods for which the time of the last question is remembered.
+/// Most pods for which the time of the last request is remembered.
 const ASKED_MAX: usize = 4096;
 
 /// A fuse pod of this node.
@@ -57,7 +57,7 @@ impl KubePodFinder {
         self.cache.changes()
     }
 
-    /// The pod of a volume (an id) on this node. None = there is none. A fault = the API server does not answer and no
+    /// The pod of a volume (an id) on this node. None = there is none. A fault = the API server does not respond and no
     /// pod was known before, or the pod is another volume's.
     pub async fn find_pod(&self, volume: &str) -> CsiResult<Option<FoundPod>> {
         let name = pod_name(&self.node, volume);
@@ -69,8 +69,8 @@ impl KubePodFinder {
         }
     }
 
-    /// For when the watch is broken. Asks for the pod by name, but for a known pod only now and then. Without an answer
-    /// the known pod counts.
+    /// Requests the pod by name while the watch is broken, but a known pod only now and then. Without a response the
+    /// known pod counts.
     async fn ask(&self, name: &str, cached: Option<Arc<Pod>>) -> Result<Option<Arc<Pod>>, ApiError> {
         if cached.is_some() && !self.turn(name) {
             return Ok(cached);

@@ -122,7 +122,7 @@ pub enum Origin {
 }
 
 impl Origin {
-    /// For people.
+    /// The text for operators.
     pub fn words(self) -> &'static str {
         match self {
             Origin::ByHand => "made without Kubernetes",

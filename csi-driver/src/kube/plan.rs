@@ -268,8 +268,6 @@ pub enum Action {
         running: bool,
         /// Its node, when it has no controller yet.
         orphan_of: Option<String>,
-        /// Labels for people: earlier versions made pods without them.
-        labels: BTreeMap<String, String>,
     },
 }
 
@@ -372,7 +370,6 @@ fn updates(view: PodsView<'_>) -> Vec<Action> {
         restarts: restarts(pod),
         running: running(pod),
         orphan_of: (!controlled(pod)).then(|| seat.node.clone()),
-        labels: seat.labels(),
     };
     let (running, idle): (Vec<_>, Vec<_>) = outdated.into_iter().partition(|(_, _, pod)| running(pod));
     let next =

@@ -131,8 +131,7 @@ impl Seat {
         pod_name(&self.node, &self.volume)
     }
 
-    /// Labels for people, who look for the pod of a volume, claim, namespace or node. What is no label value is left
-    /// out.
+    /// Labels for users, who look for the pod of a volume, claim, namespace or node. Invalid label values are left out.
     pub fn labels(&self) -> BTreeMap<String, String> {
         let volume = self.volume.split('/').next().unwrap_or_default();
         let claim = self.claim.iter();

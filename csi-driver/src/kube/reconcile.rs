@@ -30,7 +30,7 @@ use tokio::{task::JoinHandle, time::Instant};
 const PARALLEL: usize = 32;
 /// So many successive looks at the publications must find a pod needless before it is removed.
 const LOOKS: u8 = 2;
-/// Looks in a row without an answer of the masters after which another controller may try.
+/// Consecutive checks without a reply from the masters after which another controller may try.
 const BLIND: u32 = 4;
 /// Errors with a pod are forgotten after this.
 const FORGET: Duration = Duration::from_secs(60);
@@ -367,7 +367,7 @@ impl Reconciler {
         }
         match action {
             Action::Replace { run, .. } if result == Ok(ActionOutcome::Done) => self.replaced.note(name, run, now),
-            // Without an answer the image may have changed, or may change yet.
+            // Without a response the image may have changed, or may change yet.
             Action::SetImage { .. } => self.settling = Some((name, now + settle.max(wait))),
             _ => {}
         }

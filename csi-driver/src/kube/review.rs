@@ -28,8 +28,8 @@ impl TokenReviews {
     pub async fn node_of(&self, token: &str) -> ApiResult<Result<String, String>> {
         let spec = TokenReviewSpec { audiences: Some(vec![DRIVER_NAME.into()]), token: token.into() };
         let review = TokenReview { spec, ..TokenReview::default() };
-        let answer = within(PATIENCE, self.api.create(&PostParams::default(), &review)).await?;
-        let status = answer.status.ok_or_else(|| ApiError::Unavailable("a review without an answer".into()))?;
+        let reply = within(PATIENCE, self.api.create(&PostParams::default(), &review)).await?;
+        let status = reply.status.ok_or_else(|| ApiError::Unavailable("a review without an answer".into()))?;
         Ok(judge(status, &self.user))
     }
 }

@@ -1,8 +1,8 @@
-//! Tells people when a volume has fewer replicas than its StorageClass promises, and when it has them again: by an
+//! Notifies users when a volume has fewer replicas than its StorageClass promises, and when it has them again: by an
 //! event on its claim, and by the claim's condition [`REDUNDANT`], which `kubectl describe pvc` shows.
 //!
-//! Only the controller that holds the lease does so. What it has told is in the condition, and the next one does not
-//! tell it again. Kubernetes takes conditions of any type, and its controllers leave this one alone, but for the
+//! Only the controller that holds the lease does so. What it has reported is in the condition, and the next one does
+//! not report it again. Kubernetes takes conditions of any type, and its controllers leave this one alone, but for the
 //! resizer, which drops it when the claim grows. Therefore all claims are read again from time to time.
 
 use super::{
@@ -45,7 +45,7 @@ const CLAIM: Duration = Duration::from_secs(5);
 /// How long it may take to list all claims.
 const CLAIMS: Duration = Duration::from_secs(60);
 
-/// When claims are told.
+/// When claims are notified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShortageRules {
     /// Replicas of volumes whose StorageClass does not say how many; 0 = the usual number.
@@ -54,7 +54,7 @@ pub struct ShortageRules {
     pub look: Duration,
     /// How long something must have been so. A metanode that is started again is away for less.
     pub lasting: Duration,
-    /// Most claims that are told in one look: a metanode may have replicas of every volume.
+    /// Most claims that are notified in one pass: a metanode may have replicas of every volume.
     pub claims: usize,
     /// Between two looks at all claims, while replicas are missing.
     pub relist: Duration,
@@ -73,7 +73,7 @@ pub struct ShortageTools {
     pub masters: Masters,
     /// API server.
     pub client: Client,
-    /// Whether this process is the one that tells claims; None = there is no other one.
+    /// Whether this process is the one that notifies claims; None = there is no other one.
     pub standing: Option<Arc<Standing>>,
     /// For the times of conditions and events.
     pub clock: Arc<dyn Clock>,
@@ -159,17 +159,17 @@ struct ClaimBook {
     read: Option<Instant>,
     /// Whether the volume is redundant in truth, and since when the claim does not say so.
     since: BTreeMap<String, (bool, Instant)>,
-    /// The last change that this process told or tried to tell: whether all replicas were up, and whether its event was
+    /// The last change that this process sent or tried to send: whether all replicas were up, and whether its event was
     /// written.
     events: BTreeMap<String, (bool, bool)>,
 }
 
 impl ClaimBook {
-    /// Whether a claim has to be told. One that was never told of missing replicas need not know that all are up.
+    /// Whether a claim must be notified. One never notified of missing replicas need not know that all are up.
     fn is_news(&self, uid: &str, words: &ClaimWords) -> bool {
         match self.says.get(uid) {
             None => false,
-            // The answer to the change of the condition was lost, so its event is still to be written.
+            // The response to the change of the condition was lost, so its event is still to be written.
             _ if self.events.get(uid) == Some(&(words.redundant, false)) => true,
             Some(None) => !words.redundant,
             Some(Some(said)) if words.redundant => !said.redundant,
@@ -220,7 +220,7 @@ impl ShortageTask {
         loop {
             sleep_until(Instant::now() + self.rules.look).await;
             if !self.leads() {
-                // Another controller tells the claims meanwhile.
+                // Another controller notifies the claims meanwhile.
                 self.book = ClaimBook::default();
                 *self.short.lock() = None;
                 continue;
@@ -260,7 +260,7 @@ impl ShortageTask {
             match self.tell(uid, claim).await {
                 Ok(true) => _ = self.book.says.insert(uid.clone(), Some(claim.words.clone())),
                 Err(ApiError::Unavailable(why)) => {
-                    // Perhaps only the answer was lost, and the claim says something else by now.
+                    // Perhaps only the response was lost, and the claim says something else by now.
                     self.book.read = None;
                     return Err(why);
                 }
@@ -331,7 +331,7 @@ impl ShortageTask {
         });
         let patch = Patch::Strategic(patch); // other conditions stay
         within(CLAIM, claims.patch_status(name, &PatchParams::default(), &patch)).await?;
-        // Not when the resizer had dropped the condition. But also when the answer to an earlier try was lost.
+        // No event is due if the resizer had dropped the condition. One is if an earlier try's response was lost.
         if let Some((_, written)) = self.book.events.get_mut(uid).filter(|(_, written)| !*written) {
             *written = true;
             tracing::info!(claim = format!("{namespace}/{name}"), reason, "{}", words.message);

@@ -1,4 +1,4 @@
-//! Tells a claim which keys its import has skipped.
+//! Reports on a claim which keys its import has skipped.
 
 use super::{
     Client,

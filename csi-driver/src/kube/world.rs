@@ -146,7 +146,7 @@ impl World {
             Action::Create(seat) => self.create(seat).await,
             Action::Replace { name, uid, .. } => self.replace(name, uid).await,
             Action::Remove { name, uid } => self.remove(name, uid).await,
-            Action::SetImage { name, uid, version, restarts, running, orphan_of, labels } => {
+            Action::SetImage { name, uid, version, restarts, running, orphan_of } => {
                 if *running && !self.plugins_are_done().await? {
                     return Ok(ActionOutcome::Moot);
                 }
@@ -155,8 +155,8 @@ impl World {
                     None => None,
                 };
                 let (image, generation) = (self.settings.image.clone(), self.settings.generation);
-                let (version, restarts, labels) = (version.clone(), *restarts, labels.clone());
-                let update = Update { version, image, generation, restarts, owner, labels };
+                let (version, restarts) = (version.clone(), *restarts);
+                let update = Update { version, image, generation, restarts, owner };
                 if !self.shared.leads() {
                     return Ok(ActionOutcome::Moot);
                 }

@@ -2,7 +2,7 @@
 //! for itself: the key of the servers has no business on each node.
 
 use axum::serve::Listener;
-use fusefs_wire::{Opening, WireStream, Wires};
+use fusefs_wire::{Networking, Opening, WireStream};
 use std::{
     future::pending,
     io,
@@ -76,20 +76,20 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Placed<S> {
     }
 }
 
-/// A port that takes connections as the wires of its cluster are. Callers that are slow to begin hold up no others.
+/// A port that accepts connections the way its cluster's links do. Callers that are slow to begin hold up no others.
 pub(super) struct MetricsPort {
     begun: mpsc::Receiver<Begun>,
     addr: SocketAddr,
 }
 
 impl MetricsPort {
-    pub(super) fn new(listener: TcpListener, wires: Wires) -> io::Result<MetricsPort> {
+    pub(super) fn new(listener: TcpListener, networking: Networking) -> io::Result<MetricsPort> {
         let addr = listener.local_addr()?;
         let (out, begun) = mpsc::channel(1);
         tokio::spawn(async move {
             tokio::select! {
                 () = out.closed() => {}
-                () = take(&listener, &wires, &out) => {}
+                () = take(&listener, &networking, &out) => {}
             }
         });
         Ok(MetricsPort { begun, addr })
@@ -112,14 +112,14 @@ impl Listener for MetricsPort {
     }
 }
 
-async fn take(listener: &TcpListener, wires: &Wires, out: &mpsc::Sender<Begun>) {
+async fn take(listener: &TcpListener, networking: &Networking, out: &mpsc::Sender<Begun>) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Ok(place) = places.clone().acquire_owned().await {
         match listener.accept().await {
             Ok((tcp, from)) => {
-                let (wires, out) = (wires.clone(), out.clone());
+                let (networking, out) = (networking.clone(), out.clone());
                 tokio::spawn(async move {
-                    if let Some(stream) = begin(tcp, &wires).await {
+                    if let Some(stream) = begin(tcp, &networking).await {
                         let _ = out.send((Placed::new(stream, place), from)).await; // the port may be closed by now
                     }
                 });
@@ -132,10 +132,10 @@ async fn take(listener: &TcpListener, wires: &Wires, out: &mpsc::Sender<Begun>) 
     }
 }
 
-async fn begin(tcp: TcpStream, wires: &Wires) -> Option<WireStream> {
+async fn begin(tcp: TcpStream, networking: &Networking) -> Option<WireStream> {
     let mut head = [0; Opening::BYTES];
     let read = timeout(FIRST_BYTE_MAX, tcp.peek(&mut head)).await.ok()?.ok()?;
-    wires.accept(tcp, Opening::of(&head[..read]).unwrap_or(Opening::Plain)).await
+    networking.accept(tcp, Opening::of(&head[..read]).unwrap_or(Opening::Plain)).await
 }
 
 #[cfg(test)]
@@ -166,7 +166,7 @@ mod tests {
     #[tokio::test]
     async fn connections_keep_their_places_until_they_end() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut port = MetricsPort::new(listener, Wires::default()).unwrap();
+        let mut port = MetricsPort::new(listener, Networking::default()).unwrap();
         let addr = port.local_addr().unwrap();
         let call = async || {
             let mut caller = TcpStream::connect(addr).await.unwrap();

@@ -1,4 +1,4 @@
-//! The masters publish volumes only to nodes that they have heard of.
+//! The masters publish volumes only to nodes that have been announced to them.
 
 use crate::{Masters, valid::NodeName};
 use std::time::Duration;
@@ -9,12 +9,12 @@ use tokio::{
 
 /// Between two announcements: masters that had to forget the node learn of it again.
 const PERIOD: Duration = Duration::from_secs(300);
-/// Pauses while no master answers.
+/// Pauses while no master responds.
 const RETRY_FIRST: Duration = Duration::from_millis(250);
 const RETRY_MOST: Duration = Duration::from_secs(15);
 
-/// Announces `node` again and again; `known` turns true with the first answer of a master. Never returns: a cluster
-/// that does not answer is no reason to restart a plugin.
+/// Announces `node` again and again; `known` turns true with the first reply of a master. Never returns: a cluster that
+/// does not respond is no reason to restart a plugin.
 pub async fn keep_announced(masters: Masters, node: NodeName, known: watch::Sender<bool>) {
     let mut retry = RETRY_FIRST;
     loop {
@@ -55,7 +55,9 @@ mod tests {
         async fn call(&self, call: MasterCall) -> Result<MasterReply, MasterRefusal> {
             assert!(matches!(call, MasterCall::AddMounter(node) if node == "node-a"));
             match self.0.fetch_add(1, SeqCst) {
-                n if n < 5 => Err(MasterRefusal { error: FsError::Unavailable, message: "x".into(), leader: None }),
+                n if n < 5 => {
+                    Err(MasterRefusal { error: FsError::Unavailable, message: "x".into(), leader: None, cause: None })
+                }
                 _ => Ok(MasterReply::Ok),
             }
         }

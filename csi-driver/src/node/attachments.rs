@@ -47,7 +47,7 @@ impl Attachments for Masters {
     }
 }
 
-/// Asks one after the other and takes the first answer. A list is one authority's, never a mixture.
+/// Queries one after the other and takes the first reply. A list is one authority's, never a mixture.
 pub struct FirstOf(pub Vec<Arc<dyn Attachments>>);
 
 #[async_trait]
@@ -75,7 +75,7 @@ mod tests {
     impl Attachments for Answers {
         async fn of_node(&self, _: &str) -> CsiResult<Vec<Attachment>> {
             match &self.0 {
-                Some(answer) => answer.clone(),
+                Some(reply) => reply.clone(),
                 None => std::future::pending().await,
             }
         }

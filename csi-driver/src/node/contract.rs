@@ -67,7 +67,7 @@ pub trait Runtime: Send + Sync + 'static {
     async fn collect(&self, _wanted: &HashSet<String>) {}
     /// Processes of the mount.
     async fn status(&self, spec: &MountSpec) -> RuntimeStatus;
-    /// Whether a client of the mount is on its way to a session. It may answer ESTALE meanwhile.
+    /// Whether a client of the mount is on its way to a session. It may return ESTALE meanwhile.
     fn is_starting(&self, _spec: &MountSpec) -> bool {
         false
     }

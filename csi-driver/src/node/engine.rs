@@ -42,7 +42,7 @@ pub struct NodeSettings {
     pub most_pods: watch::Receiver<Option<u64>>,
     /// Topology segments.
     pub topology: HashMap<String, String>,
-    /// How long a look at a mount may take in calls that need an answer.
+    /// How long a probe of a mount may take in calls that need its result.
     pub look_timeout: Duration,
     /// The same for statistics, which are asked for often.
     pub stats_timeout: Duration,
@@ -76,14 +76,14 @@ impl NodeSettings {
     }
 }
 
-/// Something that people should know about.
+/// Something that users should know about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A mount ended before everything was in the object store.
     Parked(VolumeId, String),
     /// All processes that held a mount were gone; it was made again.
     Remounted(VolumeId),
-    /// A mount answered with errors only, because its session had ended; it was made again.
+    /// A mount returned only errors, because its session had ended; it was made again.
     Renewed(VolumeId),
     /// The node lost the volume while it was away; what was left of its mount was removed.
     Retired(VolumeId),
@@ -204,7 +204,7 @@ impl NodeEngine {
         Mounts::read().map_err(|e| io_fault("reading mountinfo", &e))
     }
 
-    /// How the mount on top of `path` answers; not asked when there is none of ours.
+    /// How the mount on top of `path` responds; it is not probed when there is none of ours.
     pub(super) async fn health(&self, mounts: &Mounts, path: &Path) -> MountHealth {
         match mounts.top(path).filter(|m| plan::ours(m)) {
             Some(_) => self.helpers.look(path, self.settings.look_timeout).await.0,
@@ -253,7 +253,7 @@ impl NodeEngine {
         if records.targets.is_empty() { Ok(()) } else { self.rebind(&request.volume).await }
     }
 
-    /// Takes dead layers off and mounts. Returns Ok only when a client answers at the root.
+    /// Takes dead layers off and mounts. Returns Ok only when a client responds at the root.
     pub(super) async fn mount(&self, record: &StageRecord, detach: usize) -> CsiResult<()> {
         let path = &record.staging;
         mounts::detach(path, detach).map_err(|e| io_fault(format_args!("detaching {}", path.display()), &e))?;

@@ -19,7 +19,7 @@ pub enum MountProblem {
 }
 
 impl MountProblem {
-    /// The reason for programs, and the message for people.
+    /// The reason for programs, and the message for users.
     fn describe(self) -> (&'static str, &'static str) {
         match self {
             Self::NotMounted => ("NotMounted", "the volume is not mounted; it is being repaired"),

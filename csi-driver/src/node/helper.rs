@@ -35,14 +35,14 @@ use tokio::{io::AsyncReadExt, process::Command};
 
 /// First argument of a helper process.
 pub const WORD: &str = "csi-node-helper";
-/// Starts the line with the answer.
-const ANSWER: &str = "fusefs-csi-helper ";
-/// No answer is longer.
-const ANSWER_BYTES_MAX: u64 = 64 << 10;
+/// Starts the line with the reply.
+const REPLY: &str = "fusefs-csi-helper ";
+/// No reply is longer.
+const REPLY_BYTES_MAX: u64 = 64 << 10;
 
 /// What a helper is asked.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-enum Question {
+enum HelperQuery {
     Look { path: PathBuf },
     Bind(Bind),
     Flush { path: PathBuf },
@@ -63,9 +63,9 @@ pub struct Bind {
     pub flags: BindFlags,
 }
 
-/// What a helper answers.
+/// The reply of a helper.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-enum HelperAnswer {
+enum HelperReply {
     Space(Space),
     Bound,
     Flushed,
@@ -95,7 +95,7 @@ pub struct Helpers {
 }
 
 impl Helpers {
-    /// `program ARGUMENTS... QUESTION` has to reach [`run_if_asked`] or [`answer`].
+    /// `program ARGUMENTS... QUERY` has to reach [`run_if_asked`] or [`reply`].
     pub fn new(program: PathBuf, arguments: Vec<OsString>) -> Helpers {
         Helpers { program, arguments, stuck: Arc::default() }
     }
@@ -107,12 +107,12 @@ impl Helpers {
 
     /// Looks at the root of the mount at `path`.
     pub async fn look(&self, path: &Path, patience: Duration) -> (MountHealth, Option<Space>) {
-        match self.ask(path, &Question::Look { path: path.to_owned() }, patience).await {
-            Ok(HelperAnswer::Space(space)) => (MountHealth::Alive, Some(space)),
-            Ok(HelperAnswer::Errno { number, .. }) if number == Errno::ENOTCONN as i32 => (MountHealth::Dead, None),
-            Ok(HelperAnswer::Errno { number, .. }) if number == Errno::ESTALE as i32 => (MountHealth::Poisoned, None),
-            Ok(answer) => {
-                tracing::debug!(path = %path.display(), ?answer, "a mount does not answer well");
+        match self.ask(path, &HelperQuery::Look { path: path.to_owned() }, patience).await {
+            Ok(HelperReply::Space(space)) => (MountHealth::Alive, Some(space)),
+            Ok(HelperReply::Errno { number, .. }) if number == Errno::ENOTCONN as i32 => (MountHealth::Dead, None),
+            Ok(HelperReply::Errno { number, .. }) if number == Errno::ESTALE as i32 => (MountHealth::Poisoned, None),
+            Ok(reply) => {
+                tracing::debug!(path = %path.display(), ?reply, "a mount does not answer well");
                 (MountHealth::Silent, None)
             }
             Err(error) => {
@@ -125,33 +125,33 @@ impl Helpers {
     /// Makes a bind mount.
     pub async fn bind(&self, bind: Bind, patience: Duration) -> io::Result<()> {
         let from = bind.from.clone();
-        self.act(&from, &Question::Bind(bind), patience).await
+        self.act(&from, &HelperQuery::Bind(bind), patience).await
     }
 
     /// Commits every file that was closed on the mount at `path`. A helper that gets stuck counts against `target`, so
     /// that the mount is still looked at meanwhile.
     pub async fn flush(&self, path: &Path, target: &Path, patience: Duration) -> io::Result<()> {
-        self.act(target, &Question::Flush { path: path.to_owned() }, patience).await
+        self.act(target, &HelperQuery::Flush { path: path.to_owned() }, patience).await
     }
 
-    async fn act(&self, path: &Path, question: &Question, patience: Duration) -> io::Result<()> {
-        match self.ask(path, question, patience).await? {
-            HelperAnswer::Bound | HelperAnswer::Flushed => Ok(()),
-            HelperAnswer::Errno { number, what } => {
+    async fn act(&self, path: &Path, query: &HelperQuery, patience: Duration) -> io::Result<()> {
+        match self.ask(path, query, patience).await? {
+            HelperReply::Bound | HelperReply::Flushed => Ok(()),
+            HelperReply::Errno { number, what } => {
                 let error = io::Error::from_raw_os_error(number);
                 Err(io::Error::new(error.kind(), format!("{what}: {error}")))
             }
-            HelperAnswer::Space(_) => Err(io::Error::other("the helper replied to a different request")),
+            HelperReply::Space(_) => Err(io::Error::other("the helper replied to a different request")),
         }
     }
 
-    async fn ask(&self, path: &Path, question: &Question, patience: Duration) -> io::Result<HelperAnswer> {
+    async fn ask(&self, path: &Path, query: &HelperQuery, patience: Duration) -> io::Result<HelperReply> {
         if let Some(pid) = self.stuck_on(path) {
             return Err(io::Error::new(io::ErrorKind::TimedOut, format!("helper {pid} still waits for it")));
         }
         let mut child = Command::new(&self.program)
             .args(&self.arguments)
-            .arg(serde_json::to_string(question)?)
+            .arg(serde_json::to_string(query)?)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -161,7 +161,7 @@ impl Helpers {
         let said = async {
             let mut text = String::new();
             if let Some(stdout) = stdout {
-                stdout.take(ANSWER_BYTES_MAX).read_to_string(&mut text).await?;
+                stdout.take(REPLY_BYTES_MAX).read_to_string(&mut text).await?;
             }
             child.wait().await?;
             Ok::<_, io::Error>(text)
@@ -173,7 +173,7 @@ impl Helpers {
             return Err(io::ErrorKind::TimedOut.into());
         };
         let text = text?;
-        let line = text.lines().find_map(|l| l.split_once(ANSWER).map(|(_, answer)| answer.to_owned()));
+        let line = text.lines().find_map(|l| l.split_once(REPLY).map(|(_, reply)| reply.to_owned()));
         Ok(serde_json::from_str(&line.ok_or_else(|| io::Error::other("the helper said nothing"))?)?)
     }
 
@@ -197,37 +197,37 @@ fn still_there(pid: u32) -> bool {
     !zombie && after_name.next().and_then(|p| p.parse().ok()) == Some(std::process::id())
 }
 
-/// Answers and returns true when this process was started as a helper. First thing in `main`.
+/// Replies and returns true when this process was started as a helper. It must come first in `main`.
 pub fn run_if_asked() -> bool {
     let mut arguments = std::env::args_os().skip(1);
     if arguments.next().is_none_or(|word| word != WORD) {
         return false;
     }
-    answer(&arguments.next().unwrap_or_default().to_string_lossy());
+    reply(&arguments.next().unwrap_or_default().to_string_lossy());
     true
 }
 
-/// Answers one question on standard output.
-pub fn answer(question: &str) {
-    let answer = match serde_json::from_str(question) {
-        Ok(Question::Look { path }) => look(&path),
-        Ok(Question::Bind(b)) => bind(&b).map_or_else(|refused| refused, |()| HelperAnswer::Bound),
-        Ok(Question::Flush { path }) => {
-            flush(&path).map_or_else(refused("syncing the mount"), |()| HelperAnswer::Flushed)
+/// Replies to one query on standard output.
+pub fn reply(query: &str) {
+    let reply = match serde_json::from_str(query) {
+        Ok(HelperQuery::Look { path }) => look(&path),
+        Ok(HelperQuery::Bind(b)) => bind(&b).map_or_else(|refused| refused, |()| HelperReply::Bound),
+        Ok(HelperQuery::Flush { path }) => {
+            flush(&path).map_or_else(refused("syncing the mount"), |()| HelperReply::Flushed)
         }
-        Err(_) => HelperAnswer::Errno { number: Errno::EINVAL as i32, what: "the request is not understood".into() },
+        Err(_) => HelperReply::Errno { number: Errno::EINVAL as i32, what: "the request is not understood".into() },
     };
-    if let Ok(text) = serde_json::to_string(&answer) {
-        println!("{ANSWER}{text}");
+    if let Ok(text) = serde_json::to_string(&reply) {
+        println!("{REPLY}{text}");
     }
 }
 
-fn refused(what: impl Into<String>) -> impl FnOnce(Errno) -> HelperAnswer {
+fn refused(what: impl Into<String>) -> impl FnOnce(Errno) -> HelperReply {
     let what = what.into();
-    |e| HelperAnswer::Errno { number: e as i32, what }
+    |e| HelperReply::Errno { number: e as i32, what }
 }
 
-fn look(path: &Path) -> HelperAnswer {
+fn look(path: &Path) -> HelperReply {
     let root = open(path, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty());
     let looked = root.and_then(|root| fstat(&root)).and_then(|_| statvfs(path));
     if looked.is_ok() {
@@ -235,7 +235,7 @@ fn look(path: &Path) -> HelperAnswer {
         let _ = rustix::fs::getxattr(path, "user.fusefs.probe", &mut [0u8; 0][..]);
     }
     match looked {
-        Ok(s) => HelperAnswer::Space(Space {
+        Ok(s) => HelperReply::Space(Space {
             bytes: s.blocks().saturating_mul(s.fragment_size()),
             bytes_free: s.blocks_available().saturating_mul(s.fragment_size()),
             inodes: s.files(),
@@ -251,7 +251,7 @@ fn flush(path: &Path) -> nix::Result<()> {
     nix::unistd::fsync(open(path, flags, Mode::empty())?)
 }
 
-fn bind(Bind { from, subdir, target, group, flags: bind_flags }: &Bind) -> Result<(), HelperAnswer> {
+fn bind(Bind { from, subdir, target, group, flags: bind_flags }: &Bind) -> Result<(), HelperReply> {
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     let root = open(from, flags | OFlag::O_NOFOLLOW, Mode::empty()).map_err(refused("opening the mount"))?;
     let from = if subdir.is_empty() {

@@ -34,7 +34,7 @@ impl NodeEngine {
         }
         let Some(state) = self.runtime.state_dir(&spec(stage)) else { return };
         let find = move || places::parked_in(&state).into_iter().find(|dir| !is_journal_empty(dir));
-        if let Ok(Some(parked)) = tokio::task::spawn_blocking(find).await {
+        if let Ok(Some(parked)) = crate::panics::spawn_blocking(find).await {
             self.events.tell(Event::JournalParked(stage.volume.clone(), parked));
         }
     }

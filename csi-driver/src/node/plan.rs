@@ -8,16 +8,16 @@ use super::{
 use crate::{CsiResult, Fault};
 use std::path::{Path, PathBuf};
 
-/// How the mount on top of the staging path answers.
+/// How the mount on top of the staging path responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MountHealth {
-    /// Its root answers.
+    /// Its root responds.
     Alive,
     /// The kernel says that the connection is gone: no process can serve the mount any more.
     Dead,
     /// Each access gets ESTALE until the unmount: the cluster has ended the session, or no client can go on with it.
     Poisoned,
-    /// No answer in time. Slow is not dead: the driver never detaches a mount for this alone.
+    /// It did not respond in time. Slow is not dead: the driver never detaches a mount for this alone.
     Silent,
 }
 
@@ -49,11 +49,11 @@ pub enum Staging<'a> {
     Absent,
     /// Our mount, serving.
     Live(&'a Mount),
-    /// Our mount; it does not answer now.
+    /// Our mount; it does not respond now.
     Silent(&'a Mount),
     /// Our mount, which no process can serve any more, and the number of our layers on top.
     Dead(usize),
-    /// Our mount, which answers with errors only.
+    /// Our mount, which returns only errors.
     Poisoned,
     /// Something else is mounted on top.
     Foreign,
@@ -225,7 +225,7 @@ pub fn publish(view: VolumeView<'_>, request: &PublishRequest) -> CsiResult<Publ
     match staging(view.mounts, &stage.staging, &stage.name, view.health) {
         Staging::Live(mount) => Ok(PublishPlan::Target(bind(view.mounts, mount, request)?)),
         Staging::Silent(mount) => match bind(view.mounts, mount, request)? {
-            // Already there: an answer now keeps other pods of the volume out of a shared back-off.
+            // It is already there: replying now keeps other pods of the volume out of a shared back-off.
             BindPlan::Keep => Ok(PublishPlan::Target(BindPlan::Keep)),
             _ => Err(silent(&stage.staging)),
         },
@@ -307,7 +307,7 @@ pub enum RepairPlan {
         /// Dead layers of ours.
         detach: usize,
     },
-    /// It answers with errors only: end it, mount again.
+    /// It returns only errors: end it, mount again.
     Renew,
     /// Something else is mounted there: an administrator has to look.
     Foreign,

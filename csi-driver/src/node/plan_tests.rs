@@ -92,10 +92,10 @@ fn the_table_of_access_modes() {
             let records = [TargetRecord::new(&first, phase)];
             for readonly in [false, true] {
                 let second = PublishRequest { target: "/t2".into(), readonly, ..first.clone() };
-                let answer = access(&records, &second);
+                let reply = access(&records, &second);
                 match single {
-                    true => assert_eq!(code(answer), Code::FailedPrecondition, "{mode:?} {phase:?}: T1!=T2"),
-                    false => assert_eq!(answer, Ok(()), "{mode:?} {phase:?}: T1!=T2"),
+                    true => assert_eq!(code(reply), Code::FailedPrecondition, "{mode:?} {phase:?}: T1!=T2"),
+                    false => assert_eq!(reply, Ok(()), "{mode:?} {phase:?}: T1!=T2"),
                 }
             }
         }
@@ -131,17 +131,17 @@ fn staging_by_what_is_mounted() {
 fn staging_again_with_other_properties() {
     let none = Mounts::default();
     let live = Mounts(vec![ours_at(STAGING, "0:9")]);
-    let answer = |records: &VolumeRecords, mounts: &Mounts, request: &StageRequest| {
+    let reply = |records: &VolumeRecords, mounts: &Mounts, request: &StageRequest| {
         stage(VolumeView { records, mounts, health: MountHealth::Alive }, request).map_err(|f| f.code)
     };
     let other = StageRequest { capability: capability(AccessMode::MultiNodeReader), ..request() };
-    assert_eq!(answer(&staged(Phase::Made), &live, &other), Err(Code::AlreadyExists));
-    assert_eq!(answer(&staged(Phase::Made), &none, &other), Err(Code::AlreadyExists));
-    assert_eq!(answer(&staged(Phase::Making), &live, &other), Err(Code::AlreadyExists));
-    assert_eq!(answer(&staged(Phase::Making), &none, &other), Ok(StagePlan::Mount { detach: 0 })); // it never was
+    assert_eq!(reply(&staged(Phase::Made), &live, &other), Err(Code::AlreadyExists));
+    assert_eq!(reply(&staged(Phase::Made), &none, &other), Err(Code::AlreadyExists));
+    assert_eq!(reply(&staged(Phase::Making), &live, &other), Err(Code::AlreadyExists));
+    assert_eq!(reply(&staged(Phase::Making), &none, &other), Ok(StagePlan::Mount { detach: 0 })); // it never was
     let elsewhere = StageRequest { staging: "/k/other".into(), ..request() };
-    assert_eq!(answer(&staged(Phase::Made), &live, &elsewhere), Err(Code::FailedPrecondition));
-    assert_eq!(answer(&staged(Phase::Making), &none, &elsewhere), Ok(StagePlan::Mount { detach: 0 }));
+    assert_eq!(reply(&staged(Phase::Made), &live, &elsewhere), Err(Code::FailedPrecondition));
+    assert_eq!(reply(&staged(Phase::Making), &none, &elsewhere), Ok(StagePlan::Mount { detach: 0 }));
     // An older request, or one without a generation, does not end the mount of a newer attachment.
     let record = StageRecord::new(&StageRequest { generation: 2, ..request() }, Phase::Made);
     let ends = |generation| outlived(&record, &StageRequest { generation, ..request() });
@@ -154,24 +154,24 @@ fn unstaging_by_what_is_mounted() {
     let live = ours_at(STAGING, "0:9");
     let mut published = staged(Phase::Made);
     published.targets = vec![TargetRecord::new(&pod("/t1"), Phase::Made)];
-    let answer = |records: &VolumeRecords, mounts: &[Mount], health| {
+    let reply = |records: &VolumeRecords, mounts: &[Mount], health| {
         let mounts = Mounts(mounts.to_vec());
         unstage(VolumeView { records, mounts: &mounts, health }, Path::new(STAGING)).map_err(|f| f.code)
     };
     let nothing = VolumeRecords::default();
-    assert_eq!(answer(&nothing, &[], Silent), Ok(UnstagePlan::Nothing));
-    assert_eq!(answer(&staged(Phase::Made), &[], Silent), Ok(UnstagePlan::Forget));
+    assert_eq!(reply(&nothing, &[], Silent), Ok(UnstagePlan::Nothing));
+    assert_eq!(reply(&staged(Phase::Made), &[], Silent), Ok(UnstagePlan::Forget));
     for records in [nothing, staged(Phase::Making), staged(Phase::Made), staged(Phase::Ending)] {
         let live = std::slice::from_ref(&live);
-        assert_eq!(answer(&records, live, Alive), Ok(UnstagePlan::Unmount));
-        assert_eq!(answer(&records, live, Silent), Ok(UnstagePlan::Unmount)); // slow is not dead
-        assert_eq!(answer(&records, live, Dead), Ok(UnstagePlan::Detach(1)));
+        assert_eq!(reply(&records, live, Alive), Ok(UnstagePlan::Unmount));
+        assert_eq!(reply(&records, live, Silent), Ok(UnstagePlan::Unmount)); // slow is not dead
+        assert_eq!(reply(&records, live, Dead), Ok(UnstagePlan::Detach(1)));
         let foreign = [line(STAGING, "tmpfs", "0:7", "rw")];
-        assert_eq!(answer(&records, &foreign, Silent), Err(Code::FailedPrecondition));
+        assert_eq!(reply(&records, &foreign, Silent), Err(Code::FailedPrecondition));
     }
     let bound = [live.clone(), ours_at("/t1", "0:9")];
-    assert_eq!(answer(&published, &bound, Alive), Err(Code::FailedPrecondition));
-    assert_eq!(answer(&published, std::slice::from_ref(&live), Alive), Ok(UnstagePlan::Unmount)); // nothing is there
+    assert_eq!(reply(&published, &bound, Alive), Err(Code::FailedPrecondition));
+    assert_eq!(reply(&published, std::slice::from_ref(&live), Alive), Ok(UnstagePlan::Unmount)); // nothing is there
 }
 
 /// Checks: PROTOCOL 51.
@@ -179,7 +179,7 @@ fn unstaging_by_what_is_mounted() {
 fn publishing_by_what_is_mounted() {
     use MountHealth::{Alive, Dead, Poisoned, Silent};
     let live = || ours_at(STAGING, "0:9");
-    let answer = |records: &VolumeRecords, mounts: &[Mount], health, request: &PublishRequest| {
+    let reply = |records: &VolumeRecords, mounts: &[Mount], health, request: &PublishRequest| {
         let mounts = Mounts(mounts.to_vec());
         publish(VolumeView { records, mounts: &mounts, health }, request).map_err(|f| f.code)
     };
@@ -188,43 +188,43 @@ fn publishing_by_what_is_mounted() {
     let (made, t) = (staged(Phase::Made), pod("/t1"));
     let not_staged = Err(Code::FailedPrecondition);
     for records in [VolumeRecords::default(), staged(Phase::Making), staged(Phase::Ending)] {
-        assert_eq!(answer(&records, &[live()], Alive, &t), not_staged);
+        assert_eq!(reply(&records, &[live()], Alive, &t), not_staged);
     }
-    assert_eq!(answer(&made, &[live()], Alive, &PublishRequest { staging: "/x".into(), ..t.clone() }), not_staged);
-    assert_eq!(answer(&made, &[], Silent, &t), Ok(PublishPlan::Repair));
-    assert_eq!(answer(&made, &[live()], Dead, &t), Ok(PublishPlan::Repair));
-    assert_eq!(answer(&made, &[live()], Poisoned, &t), Ok(PublishPlan::Repair));
-    assert_eq!(answer(&made, &[live()], Silent, &t), Err(Code::Unavailable));
-    assert_eq!(answer(&made, &[live()], Alive, &t), bind(0));
-    assert_eq!(answer(&made, &[live(), ours_at("/t1", "0:9")], Alive, &t), keep);
-    assert_eq!(answer(&made, &[live(), ours_at("/t1", "0:9")], Silent, &t), keep);
-    assert_eq!(answer(&made, &[live(), ours_at("/t1", "0:8")], Alive, &t), bind(1)); // of an earlier mount
-    assert_eq!(answer(&made, &[live(), ours_at("/t1", "0:9"), ours_at("/t1", "0:9")], Alive, &t), bind(2)); // stacked
+    assert_eq!(reply(&made, &[live()], Alive, &PublishRequest { staging: "/x".into(), ..t.clone() }), not_staged);
+    assert_eq!(reply(&made, &[], Silent, &t), Ok(PublishPlan::Repair));
+    assert_eq!(reply(&made, &[live()], Dead, &t), Ok(PublishPlan::Repair));
+    assert_eq!(reply(&made, &[live()], Poisoned, &t), Ok(PublishPlan::Repair));
+    assert_eq!(reply(&made, &[live()], Silent, &t), Err(Code::Unavailable));
+    assert_eq!(reply(&made, &[live()], Alive, &t), bind(0));
+    assert_eq!(reply(&made, &[live(), ours_at("/t1", "0:9")], Alive, &t), keep);
+    assert_eq!(reply(&made, &[live(), ours_at("/t1", "0:9")], Silent, &t), keep);
+    assert_eq!(reply(&made, &[live(), ours_at("/t1", "0:8")], Alive, &t), bind(1)); // of an earlier mount
+    assert_eq!(reply(&made, &[live(), ours_at("/t1", "0:9"), ours_at("/t1", "0:9")], Alive, &t), bind(2)); // stacked
     let foreign = [live(), line("/t1", "tmpfs", "0:7", "rw")];
-    assert_eq!(answer(&made, &foreign, Alive, &t), Err(Code::FailedPrecondition));
+    assert_eq!(reply(&made, &foreign, Alive, &t), Err(Code::FailedPrecondition));
     let read_only = PublishRequest { readonly: true, ..t.clone() };
     let bare = [live(), ours_at("/t1", "0:9")];
-    assert_eq!(answer(&made, &bare, Alive, &read_only), Ok(PublishPlan::Target(BindPlan::Flags)));
+    assert_eq!(reply(&made, &bare, Alive, &read_only), Ok(PublishPlan::Target(BindPlan::Flags)));
     let ro = [live(), line("/t1", "fusefs#vol", "0:9", "ro,nosuid,nodev,relatime")];
-    assert_eq!(answer(&made, &ro, Alive, &read_only), keep);
+    assert_eq!(reply(&made, &ro, Alive, &read_only), keep);
     let sub = PublishRequest { subdir: Subdir::parse("a/b").unwrap(), ..t };
-    assert_eq!(answer(&made, &bare, Alive, &sub), bind(1)); // the root instead of the directory
+    assert_eq!(reply(&made, &bare, Alive, &sub), bind(1)); // the root instead of the directory
     let there = Mount { root: "/a/b".into(), ..ours_at("/t1", "0:9") };
-    assert_eq!(answer(&made, &[live(), there], Alive, &sub), keep);
+    assert_eq!(reply(&made, &[live(), there], Alive, &sub), keep);
 }
 
 #[test]
 fn unpublishing_takes_every_layer_and_nothing_foreign() {
-    let answer = |mounts: &[Mount], path: &str| {
+    let reply = |mounts: &[Mount], path: &str| {
         let (records, mounts) = (staged(Phase::Made), Mounts(mounts.to_vec()));
         unpublish(VolumeView { records: &records, mounts: &mounts, health: MountHealth::Dead }, Path::new(path))
             .map_err(|f| f.code)
     };
-    assert_eq!(answer(&[], "/t1"), Ok(0));
-    assert_eq!(answer(&[ours_at("/t1", "0:8"), ours_at("/t1", "0:9")], "/t1"), Ok(2));
+    assert_eq!(reply(&[], "/t1"), Ok(0));
+    assert_eq!(reply(&[ours_at("/t1", "0:8"), ours_at("/t1", "0:9")], "/t1"), Ok(2));
     let foreign = line("/t1", "tmpfs", "0:7", "rw");
-    assert_eq!(answer(&[foreign.clone(), ours_at("/t1", "0:9")], "/t1"), Err(Code::FailedPrecondition));
-    assert_eq!(answer(&[ours_at(STAGING, "0:9")], STAGING), Err(Code::FailedPrecondition));
+    assert_eq!(reply(&[foreign.clone(), ours_at("/t1", "0:9")], "/t1"), Err(Code::FailedPrecondition));
+    assert_eq!(reply(&[ours_at(STAGING, "0:9")], STAGING), Err(Code::FailedPrecondition));
 }
 
 /// Checks: PROTOCOL 51.
@@ -232,25 +232,25 @@ fn unpublishing_takes_every_layer_and_nothing_foreign() {
 fn recovery_remounts_only_what_is_proven_dead() {
     use MountHealth::{Alive, Dead, Poisoned, Silent};
     let live = [ours_at(STAGING, "0:9")];
-    let answer = |records: &VolumeRecords, mounts: &[Mount], health| {
+    let reply = |records: &VolumeRecords, mounts: &[Mount], health| {
         let mounts = Mounts(mounts.to_vec());
         repair(VolumeView { records, mounts: &mounts, health })
     };
-    assert_eq!(answer(&VolumeRecords::default(), &live, Dead), RepairPlan::Leave);
+    assert_eq!(reply(&VolumeRecords::default(), &live, Dead), RepairPlan::Leave);
     for records in [staged(Phase::Making), staged(Phase::Ending)] {
-        assert_eq!(answer(&records, &live, Silent), RepairPlan::Leave);
-        assert_eq!(answer(&records, &[], Silent), RepairPlan::Leave);
+        assert_eq!(reply(&records, &live, Silent), RepairPlan::Leave);
+        assert_eq!(reply(&records, &[], Silent), RepairPlan::Leave);
         for over in [Dead, Poisoned] {
-            assert_eq!(answer(&records, &live, over), RepairPlan::Clear, "the orchestrator cannot look at the path");
+            assert_eq!(reply(&records, &live, over), RepairPlan::Clear, "the orchestrator cannot look at the path");
         }
     }
     let made = staged(Phase::Made);
-    assert_eq!(answer(&made, &live, Poisoned), RepairPlan::Renew);
-    assert_eq!(answer(&made, &live, Alive), RepairPlan::Adopt);
-    assert_eq!(answer(&made, &live, Silent), RepairPlan::Adopt);
-    assert_eq!(answer(&made, &live, Dead), RepairPlan::Remount { detach: 1 });
-    assert_eq!(answer(&made, &[], Silent), RepairPlan::Remount { detach: 0 });
-    assert_eq!(answer(&made, &[line(STAGING, "tmpfs", "0:7", "rw")], Silent), RepairPlan::Foreign);
+    assert_eq!(reply(&made, &live, Poisoned), RepairPlan::Renew);
+    assert_eq!(reply(&made, &live, Alive), RepairPlan::Adopt);
+    assert_eq!(reply(&made, &live, Silent), RepairPlan::Adopt);
+    assert_eq!(reply(&made, &live, Dead), RepairPlan::Remount { detach: 1 });
+    assert_eq!(reply(&made, &[], Silent), RepairPlan::Remount { detach: 0 });
+    assert_eq!(reply(&made, &[line(STAGING, "tmpfs", "0:7", "rw")], Silent), RepairPlan::Foreign);
 }
 
 #[test]
@@ -304,10 +304,10 @@ fn a_volume_has_one_group_on_a_node() {
         let view = VolumeView { records: &records, mounts: &mounts, health: MountHealth::Alive };
         let request = inherited(view, &stage_with(asked));
         assert_eq!(stage(view, &request).is_ok(), again, "{staged:?} {asked:?}");
-        let answer = publish(view, &pod_with(asked));
-        assert_eq!(answer.is_ok(), published, "{staged:?} {asked:?}");
+        let reply = publish(view, &pod_with(asked));
+        assert_eq!(reply.is_ok(), published, "{staged:?} {asked:?}");
         if !published {
-            assert_eq!(code(answer), Code::AlreadyExists);
+            assert_eq!(code(reply), Code::AlreadyExists);
             assert_eq!(code(stage(view, &request)), Code::AlreadyExists);
         }
     }

@@ -321,7 +321,7 @@ mod tests {
     fn records_come_back_and_leave_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let records = Records::open(dir.path().join("r")).unwrap();
-        let volume = VolumeId::parse("../../etc").unwrap(); // hostile ids name no file
+        let volume = VolumeId::parse("../../etc").unwrap(); // malicious ids name no file
         let (s, a, b) = (stage("../../etc"), target("../../etc", "/a"), target("../../etc", "/b"));
         records.put_stage(&s).unwrap();
         records.put_target(&b).unwrap();

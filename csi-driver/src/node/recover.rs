@@ -18,9 +18,9 @@ use tokio::{
 
 /// Volumes that are repaired at once.
 const PARALLEL: usize = 16;
-/// How long the search for lost records may take, and the question what is attached to this node.
+/// How long the search for lost records may take, and the query for what is attached to this node.
 const FIND_TIMEOUT: Duration = Duration::from_secs(15);
-/// Between two answers to that question for volumes that do not serve: all nodes ask while the metanodes are away.
+/// Pause between two replies to that query for volumes that do not serve: all nodes send it while metanodes are away.
 const ASK_AGAIN: Duration = Duration::from_secs(60);
 
 /// A client whose session has ended shows within this time whether it gets a new one.
@@ -101,7 +101,7 @@ impl NodeEngine {
     /// Ends what is left of volumes that do not serve and are not attached to this node any more, or anew. While that
     /// cannot be found out, they are left alone.
     pub async fn retire_detached(&self, doubtful: &[VolumeId], masters: &dyn Attachments) -> CsiResult<()> {
-        // Read before the question: the answer may be older than what is recorded later.
+        // The records are read before the query: the reply may be older than what is recorded later.
         let recorded = doubtful.iter().filter_map(|v| self.load(v).ok()?.stage);
         let suspects: Vec<StageRecord> = recorded.filter(|s| s.generation != 0).collect();
         if suspects.is_empty() {
@@ -146,7 +146,7 @@ impl NodeEngine {
     }
 
     /// Repairs recorded volumes first, so that they do not wait for masters that are away. While records may be
-    /// missing, the runtime removes nothing. `asked`: when the last answer came to [`NodeEngine::retire_detached`].
+    /// missing, the runtime removes nothing. `asked`: when the last reply came to [`NodeEngine::retire_detached`].
     async fn reconcile_with(
         self: &Arc<NodeEngine>,
         masters: &dyn Attachments,

@@ -1,5 +1,5 @@
-//! How many volumes a node has room for: the scheduler sends no pod with a volume to a node that has as many. People
-//! are told before that.
+//! How many volumes a node has room for: the scheduler sends no pod with a volume to a node that has as many. Operators
+//! are warned before that.
 
 use std::time::Duration;
 use tokio::time::Instant;
@@ -9,7 +9,7 @@ const FUSE_POD: u64 = 64 << 20;
 /// Pods that a volume takes: its fuse pod, and one that uses it. Applications come first, so without a limit they would
 /// take the places of the pods that they wait for.
 const PODS_OF_VOLUME: u64 = 2;
-/// Most pods of a node until the API server has told them: kubelet's default. kubelet asks for the most volumes only
+/// Most pods of a node until the API server has sent them: kubelet's default. kubelet asks for the most volumes only
 /// once, so a limit by memory alone would stay.
 pub(super) const USUAL_PODS: u64 = 110;
 /// Percent of a node's pods that have nothing to do with volumes.
@@ -19,12 +19,12 @@ const NEARLY_FULL_PERCENT: u64 = 90;
 /// Between two warnings while it stays so. Kubernetes keeps an event for an hour.
 const WARN_AGAIN: Duration = Duration::from_secs(3600);
 
-/// When people were told last that a node is nearly full.
+/// When operators were last warned that a node is nearly full.
 #[derive(Debug, Default)]
 pub(super) struct RoomWatch(Option<Instant>);
 
 impl RoomWatch {
-    /// Whether they are to be told now. `most` = most volumes of the node, 0 = not limited.
+    /// Whether operators are to be warned now. `most` = most volumes of the node, 0 = not limited.
     pub fn must_tell(&mut self, volumes: usize, most: i64) -> bool {
         let (volumes, most) = (u64::try_from(volumes).unwrap_or(u64::MAX), u64::try_from(most).unwrap_or(0));
         let full = most > 0 && volumes.saturating_mul(100) >= most.saturating_mul(NEARLY_FULL_PERCENT);

@@ -38,8 +38,8 @@ const CAPABILITIES: [rpc::Type; 7] = [
     rpc::Type::GetVolumeHealth,
 ];
 
-/// How long NodeGetInfo waits for the masters to hear of the node: kubelet registers a node with its answer, and
-/// volumes are published to it from then on. Without masters it answers all the same.
+/// How long NodeGetInfo waits for the masters to learn of the node: kubelet registers a node with its reply, and
+/// volumes are published to it from then on. Without masters it replies all the same.
 const ANNOUNCE_PATIENCE: Duration = Duration::from_secs(3);
 /// How long it waits for the number of the node's pods. Kubelet asks again only when the plugin starts anew, and cannot
 /// register a node without the API server either.
@@ -75,7 +75,7 @@ impl NodeService {
             Ok(busy) => {
                 let work = work(self.node.clone());
                 let task = tokio::spawn(async move {
-                    let done = work.await;
+                    let done = crate::panics::contained(work).await;
                     drop(busy);
                     done
                 });
@@ -201,7 +201,7 @@ impl node_server::Node for NodeService {
 
     async fn node_get_info(&self, _: Request<NodeGetInfoRequest>) -> Result<Response<NodeGetInfoResponse>, Status> {
         if let Some(mut known) = self.known.clone() {
-            // The answer is the same after the time is up.
+            // The reply is the same after the time is up.
             let _ = timeout(ANNOUNCE_PATIENCE, known.wait_for(|known| *known)).await;
         }
         let s = self.node.settings();

@@ -176,11 +176,11 @@ async fn undoing_what_never_was_is_fine() {
     std::fs::create_dir(&left).unwrap();
     unpublish("vol", &left).await.unwrap();
     assert!(!std::path::Path::new(&left).exists());
-    for answer in [unstage("", "/x/y").await.err(), unstage("vol", "").await.err(), unstage("vol", "x").await.err()] {
-        assert_eq!(answer.unwrap().code(), Code::InvalidArgument);
+    for reply in [unstage("", "/x/y").await.err(), unstage("vol", "").await.err(), unstage("vol", "x").await.err()] {
+        assert_eq!(reply.unwrap().code(), Code::InvalidArgument);
     }
-    for answer in [unpublish("", "/x/y").await.err(), unpublish("vol", "").await.err()] {
-        assert_eq!(answer.unwrap().code(), Code::InvalidArgument);
+    for reply in [unpublish("", "/x/y").await.err(), unpublish("vol", "").await.err()] {
+        assert_eq!(reply.unwrap().code(), Code::InvalidArgument);
     }
 }
 
@@ -218,9 +218,9 @@ async fn a_node_is_registered_with_no_more_volumes_than_its_pods_allow() {
     let gate = Arc::new(Gate(Semaphore::new(0)));
     let node = NodeEngine::open(settings, gate, Helpers::own().unwrap(), Arc::new(LogEvents)).unwrap();
     let service = NodeService::new(node);
-    let answer = || service.node_get_info(Request::new(NodeGetInfoRequest {}));
-    assert_eq!(answer().await.unwrap().into_inner().max_volumes_per_node, 44, "the API server does not answer");
-    let (info, _) = tokio::join!(answer(), async { told.send_replace(Some(250)) });
+    let reply = || service.node_get_info(Request::new(NodeGetInfoRequest {}));
+    assert_eq!(reply().await.unwrap().into_inner().max_volumes_per_node, 44, "the API server does not answer");
+    let (info, _) = tokio::join!(reply(), async { told.send_replace(Some(250)) });
     assert_eq!(info.unwrap().into_inner().max_volumes_per_node, 100, "it waits for the answer");
 }
 

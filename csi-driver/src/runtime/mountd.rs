@@ -24,10 +24,6 @@ use tokio::time::Instant;
 
 /// Between two looks of the daemon at the directory. A new mount waits up to this long for its host.
 const LOOK: Duration = Duration::from_millis(20);
-/// How long the plugin makes no directory of a name that it has removed. A daemon of an earlier version tells
-/// directories by their names: it must have seen that the last one is gone, or it leaves a process in there that cannot
-/// be reached.
-const NOTICED: Duration = Duration::from_millis(200);
 /// A process that ends this soon after its start is started again only after [`AGAIN`].
 const STEADY: Duration = Duration::from_secs(1);
 /// See [`STEADY`].
@@ -40,8 +36,6 @@ pub struct HostDirs {
     owner: (Uid, Gid),
     /// Directories that were not wanted at the last [`HostFinder::collect`].
     unwanted: Arc<Mutex<HashSet<String>>>,
-    /// Directories that were removed less than [`NOTICED`] ago.
-    removed: Arc<Mutex<BTreeMap<String, Instant>>>,
 }
 
 impl HostDirs {
@@ -53,7 +47,6 @@ impl HostDirs {
             root: root.to_owned(),
             owner: (Uid::from_raw(owner.0), Gid::from_raw(owner.1)),
             unwanted: Arc::default(),
-            removed: Arc::default(),
         })
     }
 }
@@ -62,9 +55,6 @@ impl HostDirs {
 impl HostFinder for HostDirs {
     async fn find(&self, volume: &str) -> Result<Option<PathBuf>, String> {
         let name = hashed(volume.as_bytes());
-        if self.removed.lock().get(&name).is_some_and(|at| at.elapsed() < NOTICED) {
-            return Ok(None);
-        }
         let dir = self.root.join(&name);
         let made = match DirBuilder::new().mode(0o700).create(&dir) {
             Err(e) if e.kind() != io::ErrorKind::AlreadyExists => Err(e),
@@ -96,9 +86,6 @@ impl HostDirs {
         {
             tracing::warn!(%error, dir = %dir.display(), "the process that served a volume stays");
         }
-        let mut removed = self.removed.lock();
-        removed.retain(|_, at| at.elapsed() < NOTICED);
-        removed.insert(name.to_owned(), Instant::now());
     }
 }
 
@@ -182,22 +169,6 @@ fn start(runtime: &Path, program: &Path, common: &[OsString]) -> io::Result<Chil
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_directory_comes_back_only_when_the_daemon_knows_that_it_was_gone() {
-        let dir = tempfile::tempdir().unwrap();
-        let own = (Uid::effective().as_raw(), Gid::effective().as_raw());
-        let dirs = HostDirs::new(dir.path(), own).unwrap();
-        let there = || names(dir.path()).unwrap().len();
-        assert!(dirs.find("vol").await.unwrap().is_some());
-        dirs.release("vol").await;
-        dirs.release("vol").await;
-        assert_eq!((dirs.find("vol").await, there()), (Ok(None), 0));
-        assert!(dirs.find("other").await.unwrap().is_some());
-        tokio::time::sleep_until(Instant::now() + NOTICED).await;
-        assert!(dirs.find("vol").await.unwrap().is_some());
-        assert_eq!(there(), 2);
-    }
 
     #[test]
     fn a_process_that_cannot_be_started_does_not_end_the_daemon() {

@@ -313,7 +313,7 @@ impl Runtime for ProcessRuntime {
         }
         let staging = spec.staging.clone();
         // The processes of the mount may be stopped.
-        if let Ok(Some(mount)) = tokio::task::spawn_blocking(move || local_mount(&staging)).await {
+        if let Ok(Some(mount)) = crate::panics::spawn_blocking(move || local_mount(&staging)).await {
             self.counts.lock().insert(spec.key.clone(), (spec.volume.clone(), mount.counts));
         }
     }

@@ -139,7 +139,7 @@ impl MountTokens {
         self.masters.find(name).await.is_ok_and(|found| found.is_none_or(|v| v.id != number))
     }
 
-    /// Tells the masters that the node of a mount is alive. The next call makes up for one that fails.
+    /// Reports to the masters that the node of a mount is alive. The next call makes up for one that fails.
     pub async fn vouch(&self, mount: MountId, generation: u64) {
         if let Err(refusal) = self.masters.vouch(mount, generation).await {
             tracing::debug!("cannot vouch for a mount: {}", refusal.message);
@@ -155,7 +155,7 @@ impl MountTokens {
 
     /// Replaces the token in `file` when it is time. A failure is logged, and the next call tries again.
     pub async fn renew(&self, file: &Path, volume: &str, generation: u64) {
-        if !fs::read(file).is_ok_and(|held| self.is_due(held.trim_ascii())) {
+        if !fusefs_wire::read_config(file).is_ok_and(|held| self.is_due(held.trim_ascii())) {
             return;
         }
         match timeout(RENEW_PATIENCE, self.put(file, volume, generation)).await {
@@ -232,7 +232,12 @@ mod tests {
                     Ok(MasterReply::MountToken(self.token().mount_token(&claim)))
                 }
                 MasterCall::MountToken(_, _, 4) => Ok(MasterReply::MountToken(Bytes::new())),
-                _ => Err(MasterRefusal { error: FsError::Fenced, message: "not attached".into(), leader: None }),
+                _ => Err(MasterRefusal {
+                    error: FsError::Fenced,
+                    message: "not attached".into(),
+                    leader: None,
+                    cause: None,
+                }),
             }
         }
     }

@@ -86,11 +86,11 @@ pub struct Parameters {
     pub local_locks: bool,
     /// Its backups are dropped with the volume.
     pub purge: bool,
-    /// Seconds after which a silent mount that others wait for is evicted; 0 = never.
-    pub evict_after: u64,
+    /// Seconds after which a silent mount that others wait for is evicted; 0 = never, None = the default.
+    pub evict_after: Option<u64>,
     /// `SOURCE[/PREFIX]` whose objects are its first files.
     pub import: Option<String>,
-    /// The claim that the volume is for, for people to see: (label, value).
+    /// The claim that the volume is for, for users to see: (label, value).
     pub claim: Vec<(String, String)>,
 }
 
@@ -115,7 +115,7 @@ impl Parameters {
                 "memory" => out.memory = Some(quantity(key, value, 1)?),
                 "diskCache" => out.disk_cache = Some(quantity(key, value, limits::DISK_CACHE_BYTES_MIN)?),
                 "trash" => out.trash = trash(value)?,
-                "evictAfter" => out.evict_after = evict_after(value)?,
+                "evictAfter" => out.evict_after = Some(evict_after(value)?),
                 "import" if mutable.contains_key(key) => {
                     return Err(Fault::invalid("only a StorageClass can have the parameter import"));
                 }
@@ -147,7 +147,7 @@ impl Parameters {
         let trash = if self.trash == 0 { String::new() } else { format!(" trash={}", self.trash) };
         let close = if self.quick_close { " close=journal" } else { "" };
         let purge = if self.purge { " purge=true" } else { "" };
-        let evict = if self.evict_after == 0 { String::new() } else { format!(" evictAfter={}", self.evict_after) };
+        let evict = self.evict_after.filter(|s| *s > 0).map(|s| format!(" evictAfter={s}")).unwrap_or_default();
         let locks = if self.local_locks { " localLocks=true" } else { "" };
         // Spaces separate the parameters.
         let import = self.import.as_ref().map(|from| format!(" import={}", from.replace(' ', "+"))).unwrap_or_default();
@@ -156,7 +156,7 @@ impl Parameters {
     }
 }
 
-/// The key with a space before it, if it is a plain word. Anything else may be hostile.
+/// The key with a space before it, if it is a plain word. Anything else may be malicious.
 pub(super) fn shown(key: &str) -> String {
     let plain = |c: u8| c.is_ascii_alphanumeric() || b"-_./".contains(&c);
     let harmless = !key.is_empty() && key.len() <= KEY_BYTES_MAX && key.bytes().all(plain);

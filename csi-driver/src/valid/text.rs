@@ -1,4 +1,4 @@
-//! Sizes and characters of plain fields. Messages never repeat a value: it may be hostile or secret.
+//! Sizes and characters of plain fields. Messages never repeat a value: it may be malicious or secret.
 
 use crate::Fault;
 use fusefs_types::limits;

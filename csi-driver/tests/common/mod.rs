@@ -22,7 +22,7 @@ pub fn in_namespace(test: &str) {
     assert!(said.contains("running 1 test\n"), "this executable has no ignored test {test}");
 }
 
-/// Helpers that are this executable; it has an ignored test `child_helper`, which calls `helper::answer`.
+/// Helpers that are this executable; it has an ignored test `child_helper`, which calls `helper::reply`.
 pub fn helpers() -> Helpers {
     let arguments = ["--exact", "child_helper", "--ignored", "--nocapture"].map(Into::into).to_vec();
     Helpers::new(std::env::current_exe().unwrap(), arguments)

@@ -465,7 +465,7 @@ async fn whoever_makes_pods_is_told_and_never_waited_for() {
     assert_eq!((count(&pods.claimed), count(&pods.released), count(&pods.changed)), (1, 1, 0));
     rig.unpublish("home/a/b", "node-a").await.expect("unpublished");
     assert_eq!(count(&pods.changed), 1);
-    // Also when no master answers and the outcome is unknown.
+    // This also holds when no master responds and the outcome is unknown.
     rig.fake.down.store(true, Ordering::SeqCst);
     assert_eq!(code(rig.publish("home", "node-a", Mode::MultiNodeMultiWriter, false).await), Code::Unavailable);
     assert_eq!(code(rig.unpublish("home", "node-a").await), Code::Unavailable);

@@ -19,7 +19,7 @@ const METANODES: u32 = 3;
 /// See the module.
 pub struct Fake {
     state: Mutex<ClusterState>,
-    /// No master answers.
+    /// No master responds.
     pub down: AtomicBool,
     /// Metanodes that are alive, of [`METANODES`].
     pub alive: AtomicU32,
@@ -41,7 +41,7 @@ pub fn by_hand(name: &str, capacity: u64) -> VolumeSpec {
 }
 
 fn refusal(r: Reject) -> MasterRefusal {
-    MasterRefusal { error: r.error, message: r.message, leader: None }
+    MasterRefusal { error: r.error, message: r.message, leader: None, cause: None }
 }
 
 impl Fake {
@@ -81,7 +81,7 @@ impl Fake {
         self.gate.write().await
     }
 
-    /// Volumes are neither made nor expanded until this is dropped. Every other call is answered.
+    /// Volumes are neither made nor expanded until this is dropped. Every other call is served.
     pub async fn hold_sizes(&self) -> RwLockWriteGuard<'_, ()> {
         self.sizes.write().await
     }
@@ -190,7 +190,7 @@ impl Fake {
         found.map(MasterReply::Volume).ok_or(Reject { error: FsError::NotFound, message: "no such volume".into() })
     }
 
-    fn answer(&self, call: MasterCall) -> Result<MasterReply, Reject> {
+    fn reply(&self, call: MasterCall) -> Result<MasterReply, Reject> {
         let done = |_| MasterReply::Ok;
         match call {
             MasterCall::Info => Ok(MasterReply::Info(self.info())),
@@ -248,11 +248,11 @@ impl Cluster for Fake {
         let _open = self.gate.read().await;
         if self.down.load(Ordering::Relaxed) {
             let message = "no master could answer".to_owned();
-            return Err(MasterRefusal { error: FsError::Unavailable, message, leader: None });
+            return Err(MasterRefusal { error: FsError::Unavailable, message, leader: None, cause: None });
         }
         if matches!(call, MasterCall::CreateVolume(_) | MasterCall::ExpandVolume(..)) {
             let _may = self.sizes.read().await;
         }
-        self.answer(call).map_err(refusal)
+        self.reply(call).map_err(refusal)
     }
 }

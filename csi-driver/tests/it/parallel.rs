@@ -13,7 +13,7 @@ use tonic::Code;
 
 const CALLS: usize = 64;
 const GIB: i64 = 1 << 30;
-/// How long an answer may take, on a busy machine.
+/// How long a reply may take, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Checks: SEMANTICS csi.

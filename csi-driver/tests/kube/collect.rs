@@ -1,4 +1,4 @@
-//! Volumes whose claims are gone: what is told, what is removed, and above all what is not.
+//! Volumes whose claims are gone: what is reported, what is removed, and above all what is not.
 
 use crate::{
     double::{Double, Fault, Served},
@@ -97,7 +97,8 @@ impl World {
 #[async_trait]
 impl Cluster for World {
     async fn call(&self, call: MasterCall) -> Result<MasterReply, MasterRefusal> {
-        let refused = |error, message: &str| Err(MasterRefusal { error, message: message.into(), leader: None });
+        let refused =
+            |error, message: &str| Err(MasterRefusal { error, message: message.into(), leader: None, cause: None });
         let mut volumes = self.volumes.lock().expect("volumes");
         match call {
             MasterCall::ListVolumes => {

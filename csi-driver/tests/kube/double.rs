@@ -32,11 +32,11 @@ pub enum Fault {
     Error,
     /// The connection ends before it is executed.
     Cut,
-    /// Executed; the connection ends before the answer.
+    /// Executed; the connection ends before the response.
     Lost,
-    /// Executed and answered after so many milliseconds, even when the client does not wait any more.
+    /// Execution and response come after so many milliseconds, even when the client does not wait any more.
     Slow(u64),
-    /// Executed at once and answered after so many milliseconds.
+    /// Executed at once; the response comes after so many milliseconds.
     SlowAnswer(u64),
     /// 409, not executed.
     Conflict,
@@ -251,7 +251,7 @@ impl Double {
             Fault::None | Fault::Lost | Fault::Slow(_) | Fault::SlowAnswer(_) => None,
         };
         if let Some(refused) = refused {
-            return Ok(answer(refused));
+            return Ok(reply(refused));
         }
         if watching {
             return Ok(self.watched(&path, &query));
@@ -266,7 +266,7 @@ impl Double {
         if let Fault::SlowAnswer(ms) = fault {
             pause(ms).await;
         }
-        if fault == Fault::Lost { Err(cut()) } else { Ok(answer(result)) }
+        if fault == Fault::Lost { Err(cut()) } else { Ok(reply(result)) }
     }
 
     fn execute(
@@ -493,7 +493,7 @@ fn stream_of(lines: impl futures::Stream<Item = Bytes> + Send + 'static) -> Resp
     Response::new(BodyExt::boxed_unsync(StreamBody::new(frames)))
 }
 
-fn answer(result: Result<Value, Value>) -> Response<Body> {
+fn reply(result: Result<Value, Value>) -> Response<Body> {
     let (code, value) = match result {
         Ok(value) => (200, value),
         Err(value) => (value["code"].as_u64().expect("a code"), value),

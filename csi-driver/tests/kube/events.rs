@@ -1,4 +1,4 @@
-//! Events: what they are about, how many, and that a lost answer makes no second one.
+//! Events: what they are about, how many, and that a lost response makes no second one.
 
 use crate::{
     double::{Double, Fault, Served},

@@ -39,7 +39,7 @@ async fn pods_of_this_node_are_found_and_stay_known() {
     served.faults(|_, _, _| Fault::Cut);
     served.cut_watches();
     until(&served, "cut", || served.watching() == 0).await;
-    // The finder notices the cut later than the server.
+    // The finder notices the broken watch later than the server.
     let notices = async {
         while finder.find_pod("vol-2").await == Ok(None) {
             pause(5).await;

@@ -25,7 +25,7 @@ use std::{
 pub struct Truth {
     live: Mutex<BTreeMap<String, (Publication, u64)>>,
     moment: AtomicU64,
-    /// No master answers.
+    /// No master responds.
     pub down: AtomicBool,
     /// Volumes are not listed.
     pub nameless: AtomicBool,
@@ -93,7 +93,7 @@ impl Cluster for Eyes {
     async fn call(&self, call: MasterCall) -> Result<MasterReply, MasterRefusal> {
         if self.truth.down.load(Ordering::SeqCst) {
             let message = "no master could answer".to_owned();
-            return Err(MasterRefusal { error: FsError::Unavailable, message, leader: None });
+            return Err(MasterRefusal { error: FsError::Unavailable, message, leader: None, cause: None });
         }
         match call {
             MasterCall::ListPublications(_) => {

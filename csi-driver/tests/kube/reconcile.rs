@@ -366,11 +366,7 @@ async fn images_change_one_pod_at_a_time() {
     rig.settled().await;
     for name in rig.truth.pods() {
         run(&rig.served, &name);
-        // As earlier versions made them.
-        rig.served.change("pods", &name, |p| {
-            p["metadata"]["ownerReferences"] = Value::Null;
-            p["metadata"]["labels"].as_object_mut().expect("labels").remove("fusefs.io/node");
-        });
+        rig.served.change("pods", &name, |p| p["metadata"]["ownerReferences"] = Value::Null);
     }
     drop(pods);
     let pods = rig.reconciler("image:2", RHYTHM);

@@ -1,4 +1,4 @@
-//! Claims whose volumes lack replicas: what they are told, and how often.
+//! Claims whose volumes lack replicas: what is reported on them, and how often.
 
 use crate::{
     double::{Double, Fault, Served},

@@ -1,4 +1,4 @@
-//! The cache: what it knows after cut watches, forgotten history and errors.
+//! The cache: what it knows after broken watches, forgotten history and errors.
 
 use crate::{
     double::{Double, Fault, Served},

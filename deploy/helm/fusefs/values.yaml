@@ -59,7 +59,7 @@ tls:
   # cert-manager, which renews the certificates, or helm: the first `helm install` makes them, valid for ten years. Tools that only
   # render the chart would make a new CA each time, so do not use helm with them.
   issuer: cert-manager
-  # Stores may have http:// addresses. Otherwise `fusefs status` names them as a problem.
+  # Stores may have http:// addresses. Otherwise the Job of a new one fails, and `fusefs status` reports existing ones.
   insecureStores: false
 
 # Namespace of the release: only for rendered manifests, Helm has --create-namespace.
@@ -172,6 +172,8 @@ metanodes:
 #   # Role of AWS whose keys mounts get, narrowed to their volume, and another service than AWS that makes such keys.
 #   role: ""
 #   sts: ""
+#   # true = mounts get the keys of the whole store, and its STS is not tried.
+#   whole: false
 #   # A Secret of the release's namespace with the keys below. Without credentials: the masters' standard AWS chain.
 #   existingSecret: s3-main
 #   accessKeyField: access_key
@@ -184,7 +186,7 @@ metanodes:
 #   secretKey: ""
 stores: []
 # Buckets that a StorageClass can import, with the parameter `import: NAME[/PREFIX]`. They are never written to. The fields are those of a
-# store, without encryption and compression. Mounts get these credentials, or with `role` or `sts` read-only ones.
+# store, without encryption and compression. Mounts get these credentials, or read-only ones where an STS gives them.
 # - name: lake
 #   url: s3://my-data
 #   existingSecret: s3-lake
@@ -345,7 +347,6 @@ mountd:
 
 # StorageClasses. Parameters: store, inodes, partitions, replicas, minReplicas, owner, mode, memory, diskCache, trash, purge, close,
 # localLocks, evictAfter, import (see docs/kubernetes/volumes.md).
-# With `parameters: {evictAfter: 60s}` a dead node loses its locks in a minute.
 storageClasses:
   - name: fusefs
     default: false

@@ -1,4 +1,4 @@
-//! Leaves what the mount waits for with keeper and supervisor, for `fusefs status` while no master answers.
+//! Stores what the mount waits for with keeper and supervisor, for `fusefs status` while no master responds.
 
 use super::connections::ProcessConnections;
 use fusefs_mount_host::{condition::encode, items::names};

@@ -1,12 +1,13 @@
 //! A client's connections to keeper and supervisor, which hold what it must not lose.
 //!
-//! What the client writes goes to both, and again to one that was restarted. The supervisor's pings are answered here.
+//! What the client writes goes to both, and again to one that was restarted. This module also replies to the
+//! supervisor's pings.
 
 use super::restart::{ClientCopies, restart_both, start_supervisor};
 use fusefs_mount_host::{
     dirs::{keeper_socket, supervisor_socket},
     items::names,
-    keeper::{ANSWER_MS, Channel, KeptItem, protocol::Message},
+    keeper::{Channel, KeptItem, REPLY_MS, protocol::Message},
 };
 use nix::poll::PollTimeout;
 use parking_lot::Mutex;
@@ -23,7 +24,7 @@ use std::{
 
 /// Between two tries to reach a keeper or supervisor that is being restarted.
 const RETRY_MS: u8 = 10;
-/// Tries before a hand-over or a question counts as failed: keeper and supervisor are dead for good then.
+/// Tries before a transfer or a query counts as failed: keeper and supervisor are dead for good then.
 const TRIES: u32 = 3_000;
 
 /// How long the second of the two may take to confirm what the first one has.
@@ -38,7 +39,7 @@ const KEEPERLESS_MS: u16 = 1_000;
 /// would have, whatever its pause.
 const UNSUPERVISED: u32 = 1_000;
 
-/// Answers whether the process does its work: it may block.
+/// Returns whether the process does its work. It may block.
 pub(crate) type Alive = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// Does what [`Message::Settle`] asks for, and blocks at most this long.
@@ -52,8 +53,8 @@ pub(crate) struct ProcessConnections {
     alive: Mutex<Option<Alive>>,
     settle: Mutex<Option<SettleWithin>>,
     copies: Mutex<Option<ClientCopies>>,
-    /// Which of the two answered last, as an index of `sockets`: it is asked first.
-    answers: AtomicUsize,
+    /// Which of the two replied last, as an index of `sockets`. It is queried first.
+    last_replied: AtomicUsize,
 }
 
 impl ProcessConnections {
@@ -65,7 +66,7 @@ impl ProcessConnections {
             alive: Mutex::default(),
             settle: Mutex::default(),
             copies: Mutex::default(),
-            answers: AtomicUsize::new(0),
+            last_replied: AtomicUsize::new(0),
         });
         for (name, keeper) in [("link-keeper", true), ("link-super", false)] {
             let processes = processes.clone();
@@ -79,12 +80,12 @@ impl ProcessConnections {
         &self.runtime
     }
 
-    /// What answers the supervisor's pings from now on.
+    /// Sets the handler of the supervisor's pings.
     pub(crate) fn set_alive(&self, alive: Alive) {
         *self.alive.lock() = Some(alive);
     }
 
-    /// What answers a mount host that is about to end.
+    /// Sets the handler that replies to a mount host that is about to end.
     pub(crate) fn set_settle(&self, settle: SettleWithin) {
         *self.settle.lock() = Some(settle);
     }
@@ -106,12 +107,12 @@ impl ProcessConnections {
         Err(io::Error::new(io::ErrorKind::NotFound, "neither keeper nor supervisor has the whole mount"))
     }
 
-    /// An item from keeper or supervisor: the first answer counts. None = it does not exist there.
+    /// Gets an item from keeper or supervisor. The first reply counts. None = it does not exist there.
     pub(crate) fn get(&self, name: &str) -> io::Result<Option<KeptItem>> {
         self.retry(|path| Channel::connect(path)?.get(name))
     }
 
-    /// The same without patience: None also when neither of them answers now.
+    /// Like `get`, but without retries: it also returns None when neither of them responds now.
     pub(crate) fn glance(&self, name: &str) -> Option<KeptItem> {
         self.sockets().iter().find_map(|path| Channel::connect(path).and_then(|c| c.get(name)).ok().flatten())
     }
@@ -123,15 +124,15 @@ impl ProcessConnections {
         let item = KeptItem { bytes, fd: None };
         let mut last = None;
         for _ in 0..TRIES {
-            let first = self.answers.load(Ordering::Relaxed);
+            let first = self.last_replied.load(Ordering::Relaxed);
             let mut kept = false;
             for index in [first, 1 - first] {
                 // The second one has it in its queue: a stopped process must not stop this one.
-                let limit = if kept { SECOND_MS } else { ANSWER_MS };
+                let limit = if kept { SECOND_MS } else { REPLY_MS };
                 match Channel::connect(&self.sockets()[index]).and_then(|c| c.put_within(name, &item, limit)) {
                     Ok(()) if !kept => {
                         kept = true;
-                        self.answers.store(index, Ordering::Relaxed);
+                        self.last_replied.store(index, Ordering::Relaxed);
                     }
                     Ok(()) => {}
                     Err(e) => last = Some(e),
@@ -154,10 +155,10 @@ impl ProcessConnections {
         took.contains(&true)
     }
 
-    /// The item from keeper and supervisor, where it exists. At least one of them must answer.
+    /// Gets the item from keeper and supervisor, where it exists. At least one of them must respond.
     pub(crate) fn get_each(&self, name: &str) -> io::Result<Vec<KeptItem>> {
         let mut found = vec![self.get(name)?];
-        let other = &self.sockets()[1 - self.answers.load(Ordering::Relaxed)];
+        let other = &self.sockets()[1 - self.last_replied.load(Ordering::Relaxed)];
         found.extend(Channel::connect(other).and_then(|c| c.get(name)));
         Ok(found.into_iter().flatten().collect())
     }
@@ -169,11 +170,11 @@ impl ProcessConnections {
     fn retry<T>(&self, ask: impl Fn(&Path) -> io::Result<T>) -> io::Result<T> {
         let mut last = None;
         for _ in 0..TRIES {
-            let first = self.answers.load(Ordering::Relaxed);
+            let first = self.last_replied.load(Ordering::Relaxed);
             for index in [first, 1 - first] {
                 match ask(&self.sockets()[index]) {
                     Ok(found) => {
-                        self.answers.store(index, Ordering::Relaxed);
+                        self.last_replied.store(index, Ordering::Relaxed);
                         return Ok(found);
                     }
                     Err(e) => last = Some(e),
@@ -227,7 +228,7 @@ impl ProcessConnections {
         }
     }
 
-    /// Sends what this process wrote, then answers pings while the connection lasts.
+    /// Sends what this process wrote, then replies to pings while the connection lasts.
     fn attend(&self, channel: &Channel, path: &Path, keeper: bool) -> io::Result<()> {
         {
             let own = self.own.lock();

@@ -1,23 +1,27 @@
 //! The journal at the start of a client: locked, recognised, and, when an earlier mount left something in it, written
 //! to the volume first (PROTOCOL 40, 41).
 
-use super::ProcessError;
+use super::{
+    ProcessError,
+    copied::{COPIED, boot_id, is_copy},
+};
 use crate::session::{
     Attach, ClientError, ClientSettings, Kept, Unfit, after_reboot, file_system, names_written, open_session,
 };
 use fusefs_data_path::journal::{
     Journal, JournalError, JournalHeader, JournalSettings, RecoveryMode, Storage, inspect,
 };
-use fusefs_meta_client::Components;
+use fusefs_data_path::{DataPath, Shutdown};
+use fusefs_meta_client::{Components, MetaClient};
 use fusefs_proto::convert::journaled;
 use fusefs_types::{
-    FsError, Ino, SessionId, Token,
-    answered::AnsweredBody,
+    Attr, FsError, Ino, SessionId, Token,
     cluster::MasterRefusal,
     ids::{Incarnation, MountId},
-    ops::Write,
+    ops::{Read, ReadReply, Write},
+    write_behind::WriteBehindBody,
 };
-use std::{fs::File, io};
+use std::{fs::File, io, path::Path};
 
 /// The files of a mount's journal. They stay open until the process ends: closing any fd of the first one would free
 /// its lock (PROTOCOL 41).
@@ -83,7 +87,9 @@ impl Files {
     /// Bytes that are in the journal only; at least 1 when it cannot be read.
     pub(crate) fn pending(self) -> u64 {
         match inspect(self.0) {
-            Ok(summary) => summary.files.iter().map(|f| f.bytes.max(1)).sum::<u64>() + summary.answers.len() as u64,
+            Ok(summary) => {
+                summary.files.iter().map(|f| f.bytes.max(1)).sum::<u64>() + summary.write_behind.len() as u64
+            }
             Err(JournalError::NoHeader) => 0,
             Err(_) => u64::from(!self.0.is_empty()),
         }
@@ -96,12 +102,12 @@ impl Files {
             read => read.ok()?,
         };
         let mut files: Vec<Ino> = summary.files.iter().map(|file| file.ino).collect();
-        for answer in &summary.answers {
-            match journaled::decode(&answer.payload).ok()?.op.body {
-                AnsweredBody::Write(Write::Commit(commit)) => files.extend(commit.files.iter().map(|file| file.ino)),
-                AnsweredBody::Write(Write::Append(append)) => files.push(append.ino),
-                AnsweredBody::Write(_) => return None,
-                AnsweredBody::Return(_) => {}
+        for reply in &summary.write_behind {
+            match journaled::decode(&reply.payload).ok()?.op.body {
+                WriteBehindBody::Write(Write::Commit(commit)) => files.extend(commit.files.iter().map(|file| file.ino)),
+                WriteBehindBody::Write(Write::Append(append)) => files.push(append.ino),
+                WriteBehindBody::Write(_) => return None,
+                WriteBehindBody::Return(_) => {}
             }
         }
         Some(files)
@@ -126,11 +132,12 @@ impl Files {
     }
 
     /// Writes what an earlier mount left to the volume, through that mount's session, and formats the journal for this
-    /// mount. Park = its session has ended, others changed its files, or the journal is damaged: only an administrator
-    /// can decide then. Any other error may pass, and everything is still in the journal.
+    /// mount. Park = its session has ended, others changed its files, there is no space, or the journal is damaged or
+    /// a copy: only an administrator can decide then. Any other error may pass, and everything is still in the journal.
     pub(crate) async fn replay_left(
         self,
         header: JournalHeader,
+        dir: Option<&Path>,
         mount: MountId,
         settings: &ClientSettings,
         components: Components,
@@ -138,12 +145,16 @@ impl Files {
         // The sessions of an earlier publication have ended with it, and a mount token would not be good for them.
         let detached = settings.attach != 0 && header.attach != settings.attach;
         if inspect(self.0).is_ok_and(|s| s.is_clean()) {
-            if !detached {
+            if !detached && matches!(is_copy(&header, dir, settings, &components).await, Ok(false)) {
                 end_session(&header, settings, &components).await;
             }
             return Ok(FoundJournal::Own(self.format(mount, boot_id()).map_err(ClientError::Journal)?));
         }
         if header.session.0 == 0 || detached {
+            return Err(ProcessError::Park(header.session));
+        }
+        if is_copy(&header, dir, settings, &components).await? {
+            tracing::error!(session = %header.session, "an earlier mount's journal is not replayed: {COPIED}");
             return Err(ProcessError::Park(header.session));
         }
         let journal = self.open().map_err(ClientError::Journal)?;
@@ -189,9 +200,9 @@ pub(super) async fn end_session(header: &JournalHeader, settings: &ClientSetting
 
 /// Writes everything pending in a journal to the volume: as the mount and session that it names (`session`), or in a
 /// new session (0). The journal is empty afterwards. Returns the bytes that were pending. Must be called inside a tokio
-/// runtime; the caller holds the lock. Files that others have changed since do not get their bytes: this returns an
-/// error then, and the bytes stay in the journal. Without `checked` they are overwritten, unless the machine has
-/// rebooted or the session is new.
+/// runtime; the caller holds the lock, and knows that the mount is dead ([`super::confirm_dead`]). Files that others
+/// have changed since do not get their bytes: this returns an error then, and the bytes stay in the journal. Without
+/// `checked` they are overwritten, unless the machine has rebooted or the session is new.
 pub async fn replay(
     journal: Journal,
     session: SessionId,
@@ -229,15 +240,29 @@ pub async fn replay(
     };
     meta.resumed(); // all numbers of the processes before are known: what is settled from here on is acknowledged
     let bytes = data.replayed().bytes + carried;
-    let end = data.shutdown(settings.flush_timeout).await;
+    finish_replay(&data, &meta, unfit, session.0 == 0, settings).await.map(|()| bytes)
+}
+
+/// Waits for the replayed data, and ends the session unless a later try needs it.
+async fn finish_replay(
+    data: &DataPath,
+    meta: &MetaClient,
+    unfit: Unfit,
+    is_new_session: bool,
+    settings: &ClientSettings,
+) -> Result<(), ClientError> {
+    let end = shut_down(data, meta, settings).await;
+    let failure = data.last_failure().filter(|_| end.unflushed > 0);
+    let no_space = failure.as_ref().filter(|failure| failure.is_no_space());
     if end.fenced {
         let message = "the cluster ended the session".into(); // in the middle: the rest is in the journal
-        return Err(ClientError::Master(MasterRefusal { error: FsError::Stale, message, leader: None }));
+        return Err(ClientError::Master(MasterRefusal { error: FsError::Stale, message, leader: None, cause: None }));
     }
     // Only conflicts are left. The mount's locks must not wait for an administrator to look at them, and a node plugin
     // parks a journal only when its session has ended.
-    let is_done = unfit.files > 0 && !unfit.names && end.unflushed == 0;
-    if is_done || (session.0 == 0 && (unfit.names || unfit.files > 0)) {
+    // Nor must its open files stay while the user deletes them to make room.
+    let is_done = !unfit.names && (no_space.is_some() || (unfit.files > 0 && end.unflushed == 0));
+    if is_done || (is_new_session && (unfit.names || unfit.files > 0)) {
         let _ = meta.close(end.leftovers.max(1)).await; // no later try resumes it; else the masters end it in time
     }
     let stays = |text: String| Err(ClientError::Journal(JournalError::Io(io::Error::other(text))));
@@ -247,8 +272,12 @@ pub async fn replay(
                     export` saves a list of them and the bytes that are left, `fusefs journal discard` forgets them";
         return stays(text.into());
     }
+    if let Some(cause) = no_space {
+        return stays(format!("{cause}; delete files to make room, and then run `fusefs journal replay`"));
+    }
     if end.unflushed > 0 {
-        return Err(ClientError::Unwritten(end.unflushed)); // the session stays open for the next try
+        let cause = failure.map_or("no upload or commit has had a reply".into(), |failure| failure.to_string());
+        return Err(ClientError::Unwritten(end.unflushed, cause)); // the session stays open for the next try
     }
     if unfit.files > 0 {
         return stays(format!("{} files were changed by others since", unfit.files));
@@ -256,11 +285,26 @@ pub async fn replay(
     if let Some(journal) = data.journal() {
         journal.make_void().map_err(JournalError::Io)?;
     }
-    close_session(&meta, end.leftovers).await;
-    Ok(bytes)
+    close_session(meta, end.leftovers).await;
+    Ok(())
 }
 
-async fn close_session(meta: &fusefs_meta_client::MetaClient, leftovers: u64) {
+/// Commits what was replayed. Data that finds no space does not count as left if all of its files have been removed.
+async fn shut_down(data: &DataPath, meta: &MetaClient, settings: &ClientSettings) -> Shutdown {
+    let end = data.shutdown(settings.flush_timeout).await;
+    if end.unflushed == 0 || !data.last_failure().is_some_and(|failure| failure.is_no_space()) {
+        return end;
+    }
+    for ino in data.dirty_files() {
+        match meta.read(Read::GetAttr { ino }).await {
+            Ok(ReadReply::Attr(Attr { nlink: 0, .. })) | Err(FsError::NotFound) => {}
+            _ => return end,
+        }
+    }
+    Shutdown { unflushed: 0, ..end }
+}
+
+async fn close_session(meta: &MetaClient, leftovers: u64) {
     if let Err(refusal) = meta.close(leftovers.max(1)).await
         && refusal.error != FsError::Stale
     {
@@ -269,10 +313,4 @@ async fn close_session(meta: &fusefs_meta_client::MetaClient, leftovers: u64) {
             "closing the session failed; the cluster ends it when its time is up"
         );
     }
-}
-
-/// Id of this boot of the machine, 0 when it cannot be read.
-pub(crate) fn boot_id() -> u128 {
-    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    u128::from_str_radix(&text.trim().replace('-', ""), 16).unwrap_or(0)
 }

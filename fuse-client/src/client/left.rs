@@ -1,11 +1,14 @@
 //! What earlier mounts of the volume left in other directories of this machine: before the new mount serves, its client
 //! writes it to the volume, or parks it and says where it is.
 
-use super::journal::{end_session, replay};
+use super::{
+    copied::{COPIED, is_copy},
+    journal::{end_session, replay},
+};
 use crate::session::{ClientError, ClientSettings};
 use fusefs_data_path::journal::{Journal, JournalError, JournalHeader, inspect, park, volume_mark};
 use fusefs_meta_client::Components;
-use fusefs_mount_host::dirs::{is_journal_empty, places};
+use fusefs_mount_host::dirs::{copied, is_journal_empty, places};
 use fusefs_types::{cluster::SessionGrant, problems::Problems};
 use std::{
     fs::File,
@@ -89,14 +92,17 @@ pub(super) async fn report_parked(own: PathBuf, volume: u64, problems: Problems)
             here.chain(others.filter(|dir| volume_of(dir) == Some(volume))).find(|dir| !is_journal_empty(dir))
         };
         let Ok(Some(parked)) = tokio::task::spawn_blocking(look).await else { return problems.clear(DATA_PARKED, "") };
-        let text =
-            format!("its last session ended with unwritten data; see there: fusefs journal list {}", parked.display());
+        let what = match places::owner(&parked).is_some_and(|header| copied::is_marked(&parked, header.mount)) {
+            true => "its machine has a copy of another machine's journal",
+            false => "its last session ended with unwritten data",
+        };
+        let text = format!("{what}; see there: fusefs journal list {}", parked.display());
         problems.set(DATA_PARKED, String::new(), text);
         sleep_until(Instant::now() + LOOK_EVERY).await;
     }
 }
 
-/// All journals of this user. One disk that does not answer must not hold up every mount.
+/// All journals of this user. One unresponsive disk must not hold up every mount.
 async fn journals() -> Vec<PathBuf> {
     let (tx, rx) = tokio::sync::oneshot::channel();
     let look = move || drop(tx.send(places::journals())); // the asker may have given up
@@ -129,7 +135,8 @@ async fn write(left: Left, settings: &ClientSettings, components: &Components) -
     // The sessions of an earlier publication have ended with it, and a mount token would not be good for them.
     let detached = settings.attach != 0 && header.attach != settings.attach;
     if inspect(&files).is_ok_and(|s| s.is_clean()) {
-        if !detached && header.volume != 0 {
+        let may_end = !detached && header.volume != 0;
+        if may_end && matches!(is_copy(&header, Some(&dir), settings, components).await, Ok(false)) {
             end_session(&header, settings, components).await;
         }
         places::remove_journal(&dir);
@@ -138,9 +145,13 @@ async fn write(left: Left, settings: &ClientSettings, components: &Components) -
     if header.session.0 == 0 || detached {
         return set_aside(&dir, &header, "its session is over");
     }
-    let written = match Journal::open(files) {
-        Ok(journal) => replay(journal, header.session, true, settings, components.clone()).await,
-        Err(e) => Err(e.into()),
+    let written = match is_copy(&header, Some(&dir), settings, components).await {
+        Ok(true) => return set_aside(&dir, &header, COPIED),
+        Ok(false) => match Journal::open(files) {
+            Ok(journal) => replay(journal, header.session, true, settings, components.clone()).await,
+            Err(e) => Err(e.into()),
+        },
+        Err(e) => Err(e),
     };
     match written {
         Ok(bytes) => {

@@ -6,6 +6,7 @@
 
 mod condition;
 mod connections;
+mod copied;
 mod counts;
 pub mod journal;
 mod leave;
@@ -20,6 +21,7 @@ mod stats;
 mod steps;
 mod token_watch;
 
+pub use copied::confirm_dead;
 pub use masters::with_learnt_masters;
 pub use steps::{STEPS, StartStep};
 pub use token_watch::token_refusal;
@@ -27,8 +29,8 @@ pub use token_watch::token_refusal;
 use crate::{
     Vfs,
     fuse::kernel::{
-        Counter, InitOptions, InitRecord, InitRequest, LiveAnswers, Recovery, ServeSettings, Serving,
-        handshake_in_slots, poison, serve,
+        Counter, InitOptions, InitRecord, LiveServer, Recovery, ServeSettings, Serving, handshake_in_slots, poison,
+        serve,
     },
     root,
     session::{Attach, ClientError, ClientSettings, Kept, file_system},
@@ -48,8 +50,9 @@ use fusefs_mount_host::{
 use fusefs_types::{
     FsError, Ino, SessionId,
     auth::CredentialSource,
-    hooks::planted,
+    hooks::injected,
     ids::{Incarnation, MountId},
+    problems::{Fault, MOUNT_LOST},
     users::Squash,
 };
 use futures::future::LocalBoxFuture;
@@ -68,7 +71,7 @@ use std::{
 };
 use steps::Steps;
 
-/// How long the runtime may take for one turn before a ping stays unanswered.
+/// How long the runtime may take for one turn before a ping gets no reply.
 const TURN: Duration = Duration::from_secs(4);
 
 /// Items that a client gets, besides the journal.
@@ -103,13 +106,13 @@ pub enum ProcessError {
     /// The journal cannot be written to the volume by itself; the supervisor parks it and starts another client.
     #[error("the journal of session {0} cannot be written to the volume automatically; it is parked")]
     Park(SessionId),
-    /// A candidate of an upgrade: this version cannot go on with the mount, the previous one perhaps can. No request
-    /// was answered.
+    /// A candidate of an upgrade: this version cannot go on with the mount, but the previous one perhaps can. No
+    /// request was served.
     #[error("this version cannot resume the mount: {0}")]
     Unable(String),
     /// The next client opens a new session.
     #[error("session {0} was ended while this mount was silent; it continues with a new one")]
-    Lapsed(SessionId),
+    Expired(SessionId),
 }
 
 impl ProcessError {
@@ -292,8 +295,8 @@ impl ClientProcess {
         Some(Path::new(std::ffi::OsStr::from_bytes(dir)))
     }
 
-    /// Writes what earlier mounts left, before the first request is answered: see [`left::write_left`]. Once for each
-    /// mount, not for each client.
+    /// Writes what earlier mounts left, before the first request is served: see [`left::write_left`]. This runs once
+    /// for each mount, not for each client.
     async fn write_left(
         &self,
         settings: &ClientSettings,
@@ -325,7 +328,7 @@ impl ClientProcess {
         serving.locks = Some(vfs.clone());
         serving.foreign_pids = self.hosted();
         let runtime = tokio::runtime::Handle::current();
-        let ask_again = resumed && !planted("no-resend");
+        let ask_again = resumed && !injected("no-resend");
         let serving = serve(self.device()?, init, ask_again, vfs.clone(), runtime.clone(), serving)
             .map_err(step("serving the kernel"))?;
         let notifier = serving.notifier().with_dropper().map_err(step("duplicating the kernel's connection"))?;
@@ -342,13 +345,13 @@ impl ClientProcess {
             self.processes.set_copies(self.copies()?);
         }
         self.steps.reached(StartStep::Serving);
-        // While the connection lives the session stays open for the next client, which answers what this one read.
+        // While the connection lives the session stays open for the next client, which serves what this one read.
         let ended = tokio::task::spawn_blocking(move || serving.wait()).await;
         ended.unwrap_or_else(|e| Err(io::Error::other(e))).map_err(step("reading the kernel's requests"))
     }
 
     /// Lets other commands ask what this mount is doing.
-    fn listen(&self, serving: &Serving, counter: Counter) -> Option<LiveAnswers> {
+    fn listen(&self, serving: &Serving, counter: Counter) -> Option<LiveServer> {
         serving
             .listen(counter, self.processes.runtime())
             .inspect_err(|error| tracing::warn!(%error, "`fusefs top` and `fusefs trace` cannot ask this mount"))
@@ -425,10 +428,12 @@ impl ClientProcess {
             self.processes.put(names::LEFT, LEFT_DUE.to_vec()).map_err(step("telling the keeper"))?;
         }
         let journal = match found {
-            FoundJournal::Left(header) => match self.files.replay_left(header, mount, settings, components).await {
-                Err(ProcessError::Park(session)) => return self.park(session),
-                other => other?,
-            },
+            FoundJournal::Left(header) => {
+                match self.files.replay_left(header, self.state(), mount, settings, components).await {
+                    Err(ProcessError::Park(session)) => return self.park(session),
+                    other => other?,
+                }
+            }
             other => self.journal_for_next_session(mount, other)?,
         };
         let mut journal = match journal {
@@ -439,7 +444,7 @@ impl ClientProcess {
             }
         };
         let init = self.init(&settings.mount).await?;
-        if resumed && planted("other-init") {
+        if resumed && injected("other-init") {
             return Ok(Err((init, "the INIT record is of another version (planted)".into())));
         }
         if resumed && let Err(e) = init.open() {
@@ -491,10 +496,8 @@ impl ClientProcess {
         let (device, processes) = (self.device()?, self.processes.clone());
         let (slots, always) = (self.slots()?, self.always_slots());
         let options = InitOptions { locks: !mount.local_locks, callers: mount.users.squash != Squash::Off };
-        // A rollback gives a fuse pod an older client, and no newer one is left to take over if that refuses.
-        let request = InitRequest { options, portable: self.hosted() };
         let shaking = tokio::task::spawn_blocking(move || {
-            handshake_in_slots(device.as_fd(), request, slots, always, |record| {
+            handshake_in_slots(device.as_fd(), options, slots, always, |record| {
                 processes.put(names::INIT, record.0.to_vec())
             })
         });
@@ -510,6 +513,9 @@ impl ClientProcess {
         }
         eprintln!("fusefs: this mount cannot continue, every access gets an error until it is unmounted: {reason}");
         let (device, recovery) = (self.device()?, self.recovery(&init)?);
+        let fault =
+            Fault { key: MOUNT_LOST.into(), subject: String::new(), text: reason.to_owned(), for_ms: 0, job: None };
+        self.processes.leave(names::CONDITION, fusefs_mount_host::condition::encode(&[fault]));
         self.tell(Phase::Poisoned)?;
         let poisoning = tokio::task::spawn_blocking(move || poison(device, &init, recovery));
         if let Ok(Err(error)) = poisoning.await {
@@ -521,10 +527,10 @@ impl ClientProcess {
 
 /// Notes a new incarnation in the journal and returns it. 0 = there is no journal.
 fn count(journal: Option<&Journal>, resumed: bool, last: Incarnation) -> Result<Incarnation, JournalError> {
-    if resumed && planted("journal-header") {
+    if resumed && injected("journal-header") {
         return Err(JournalError::Io(io::Error::from_raw_os_error(libc::EIO)));
     }
-    journal.map_or(Ok(Incarnation(0)), |j| j.begin_incarnation_after(journal::boot_id(), last))
+    journal.map_or(Ok(Incarnation(0)), |j| j.begin_incarnation_after(copied::boot_id(), last))
 }
 
 /// Refusals of a session after which no retry helps.
@@ -532,8 +538,8 @@ pub fn ends_session(error: FsError) -> bool {
     matches!(error, FsError::Stale | FsError::Fenced | FsError::NotFound)
 }
 
-/// One turn of the runtime answers a ping. A runtime that waits for the journal's disk is no reason to replace this
-/// client: the next one would wait for the end of the same system call.
+/// A ping gets its reply after one turn of the runtime. A runtime that waits for the journal's disk is no reason to
+/// replace this client: the next one would wait for the end of the same system call.
 fn turn_of(runtime: tokio::runtime::Handle, journal: Option<Arc<Journal>>) -> Alive {
     let call = move || journal.as_ref().and_then(|j| j.system_call());
     Arc::new(move || {

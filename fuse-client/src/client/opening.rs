@@ -108,7 +108,7 @@ impl ClientProcess {
     ) -> bool {
         let token = Token { attach: settings.attach, incarnation: p.record.incarnation };
         while !self.items.fd(names::FUSE).is_none_or(sys::connection_gone) {
-            match crate::lapse::may_return(settings, components, Attach { mount: p.mount, session, token }).await {
+            match crate::expiry::may_return(settings, components, Attach { mount: p.mount, session, token }).await {
                 Some(verdict) => return verdict,
                 None => tokio::time::sleep_until(tokio::time::Instant::now() + SESSION_PAUSE).await,
             }

@@ -1,12 +1,8 @@
 //! A mount whose session has ended for its silence continues with a new one (`docs/design/eviction.md`). Each step
 //! is a client process of its own, so that a kill only repeats it.
 
-use super::{
-    ClientProcess, Prepared, ProcessError,
-    journal::{FoundJournal, boot_id},
-    left, step,
-};
-use crate::{fuse::kernel::drain, lapse, session::ClientSettings, vfs::handle::OpenTable};
+use super::{ClientProcess, Prepared, ProcessError, copied::boot_id, journal::FoundJournal, left, step};
+use crate::{expiry, fuse::kernel::drain, session::ClientSettings, vfs::handle::OpenTable};
 use fusefs_meta_client::{Components, MetaClient};
 use fusefs_mount_host::{
     condition,
@@ -29,7 +25,7 @@ impl ClientProcess {
         if let Some(state) = self.state().map(Path::to_owned) {
             tokio::spawn(left::report_parked(state, left::mark(meta.grant()), meta.problems().clone()));
         }
-        if lapse::verdict(settings, components, meta).await {
+        if expiry::verdict(settings, components, meta).await {
             std::process::exit(1);
         }
         pending().await
@@ -50,7 +46,9 @@ impl ClientProcess {
         // After a quick close, no descriptor is left that could report the loss.
         let unwritten = self.files.unwritten_files().filter(|files| files.is_empty() || !settings.mount.quick_close);
         let Some(unwritten) = unwritten else {
-            return self.poisoned(p.init, "its session has ended, and acknowledged changes may be lost").await;
+            let reason = "its session has ended, and acknowledged names or closed files may be lost; \
+                          `fusefs journal list` shows them after the unmount";
+            return self.poisoned(p.init, reason).await;
         };
         let (device, recovery, open) = (self.device()?, self.recovery(&p.init)?, self.handles()?);
         // Any open file may have a local lock. It would stay with the kernel's old inode, and exclude no later open.
@@ -76,7 +74,7 @@ impl ClientProcess {
             false => Ok(false),
         });
         match draining.await.unwrap_or_else(|e| Err(io::Error::other(e))).map_err(step("ending open handles"))? {
-            true => Err(ProcessError::Lapsed(ended)),
+            true => Err(ProcessError::Expired(ended)),
             false => self.finish(EndRecord { unflushed: self.files.pending(), poisoned: true }),
         }
     }

@@ -60,7 +60,8 @@ pub(crate) fn start_supervisor() -> io::Result<()> {
     start(sys::command(exe.as_fd()).args(supervisor_args()).stdin(Stdio::null())).map(drop)
 }
 
-/// `client`, the runtime directory, how to log, words for people: all but the first are the supervisor's, too.
+/// The client's arguments are `client`, the runtime directory, how to log, and text for users. All but the first are
+/// the supervisor's, too.
 fn supervisor_args() -> Vec<OsString> {
     std::iter::once("adopt".into()).chain(std::env::args_os().skip(2)).collect()
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// What the node plugin gave this mount for the masters. The plugin replaces it before it expires; `first` is what this
-/// client has found at its start. While neither keeper nor supervisor answers, the last one counts.
+/// client has found at its start. While neither keeper nor supervisor responds, the last one counts.
 pub(super) fn given(processes: &Arc<ProcessConnections>, first: &[u8]) -> CredentialSource {
     let (processes, last) = (processes.clone(), Mutex::new(Bytes::copy_from_slice(first)));
     CredentialSource::new(move |_| {
@@ -35,7 +35,7 @@ pub(super) async fn keep_grant(processes: &Arc<ProcessConnections>, meta: &Arc<M
     });
 }
 
-/// Leaves a grant with keeper and supervisor. They may take seconds to answer, and the runtime serves the mount
+/// Stores a grant with keeper and supervisor. They may take seconds to respond, and the runtime serves the mount
 /// meanwhile. With some hundred partitions the grant's map is too large.
 async fn leave(processes: &Arc<ProcessConnections>, kept: Vec<u8>) {
     let (processes, fits) = (processes.clone(), kept.len() <= ITEM_BYTES_MAX);

@@ -45,7 +45,7 @@ fn text(s: &ServeStats, vfs: &Vfs, meta: &MetaClient) -> String {
         ("resent", s.resent.load(Ordering::Relaxed)),
         ("reserved", s.reserved.load(Ordering::Relaxed)),
         ("rewritten", s.rewritten.load(Ordering::Relaxed)),
-        ("inline_answers", s.inline_answers.load(Ordering::Relaxed)),
+        ("inline_answers", s.inline_replies.load(Ordering::Relaxed)),
         ("late_replies", s.late_replies.load(Ordering::Relaxed)),
         ("dropped_replies", s.dropped_replies.load(Ordering::Relaxed)),
         ("interrupted", s.interrupted.load(Ordering::Relaxed)),

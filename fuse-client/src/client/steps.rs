@@ -20,7 +20,7 @@ pub enum StartStep {
     Locked,
     /// It has everything from the keeper.
     Fds,
-    /// INIT is answered, or its record parsed.
+    /// The reply to INIT is sent, or its record parsed.
     Init,
     /// The journal's header names the new incarnation.
     Incarnation,

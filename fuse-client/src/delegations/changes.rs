@@ -1,8 +1,8 @@
-//! Changes: answered from the shadow, or sent to the partition behind what is pending.
+//! Changes are acknowledged locally from the shadow, or sent to the partition after the pending operations.
 //!
-//! An ordinary change never passes a delegated directory, also not one of this mount. So the directories that it names
-//! are returned first. Changes of a file by its number need no return: the shadow learns from their answers, and
-//! answers nothing about the file meanwhile.
+//! An ordinary change never passes a delegated directory, not even one of this mount. So the directories that it names
+//! are returned first. Changes of a file by its number need no return: the shadow learns from their replies, and serves
+//! nothing about the file meanwhile.
 
 use super::{
     Shared, Slot,
@@ -10,14 +10,14 @@ use super::{
     names,
     records::{encode, request_of},
 };
-use fusefs_data_path::AnswerRefusal;
-use fusefs_meta_state::TentativeAnswer;
+use fusefs_data_path::WriteBehindRefusal;
+use fusefs_meta_state::TentativeReply;
 use fusefs_types::{
     FileKind, FsError, FsResult, Hlc, Ino, Name, PartitionId,
-    answered::AnsweredOp,
     ids::OpId,
     limits,
-    ops::{Create, DELEGATION_LEVEL, Delegate, NewNode, Rename, RenameMode, Unlink, Write, WriteReply},
+    ops::{Create, Delegate, NewNode, Rename, RenameMode, Unlink, Write, WriteReply},
+    write_behind::WriteBehindOp,
 };
 use std::{
     collections::BTreeMap,
@@ -26,22 +26,22 @@ use std::{
     time::Duration,
 };
 
-/// An answer that took longer does not tell the present time: it may be a stored one.
+/// A reply that took longer does not give the present time: it may be a stored one.
 const FRESH_MS: u64 = 100;
 /// Memory of a pending operation beside what its record has.
 const PENDING_OP_BYTES: usize = size_of::<PendingOp>();
 
-/// Who answers a change.
+/// Who serves a change.
 enum ChangeVerdict {
-    /// The shadow has.
+    /// The shadow has served it.
     Told(FsResult<WriteReply>),
-    /// It has, but the journal took so long that the delegation may be over. The answer holds when the partition has
-    /// applied everything up to this order.
+    /// The shadow has served it, but the journal took so long that the delegation may be over. The reply is valid when
+    /// the partition has applied everything up to this order number.
     Late(WriteReply, u64),
     /// Not known before something has changed.
     Wait,
-    /// The partition, when it has applied everything up to this order. Perhaps the shadow can then, because it has got
-    /// more inode numbers.
+    /// The partition serves it, when it has applied everything up to this order number. Perhaps the shadow can then,
+    /// because it has got more inode numbers.
     Behind(u64),
     /// The partition.
     Elsewhere,
@@ -52,15 +52,15 @@ enum ChangeVerdict {
 }
 
 /// An operation that the shadow has executed, and that has no record yet.
-struct NewAnswer<'a> {
+struct NewOperation<'a> {
     id: OpId,
     write: &'a Write,
-    op: AnsweredOp,
+    op: WriteBehindOp,
     reply: WriteReply,
     touched: Vec<Ino>,
     is_linked: bool,
     delegation: u64,
-    place: u64,
+    sequence: u64,
     now: Now,
 }
 
@@ -68,21 +68,21 @@ impl Shared {
     /// One change. `id`: None = under a fresh one, which nothing can ask for again.
     pub(super) async fn change(self: &Arc<Self>, id: Option<OpId>, write: Write) -> FsResult<WriteReply> {
         self.open_gate(&write).await;
-        if let Some(reply) = id.and_then(|id| self.earlier.answer(id)) {
+        if let Some(reply) = id.and_then(|id| self.earlier.reply(id)) {
             return reply;
         }
         self.refuse_if_lost(id, &write)?;
         if let Some(id) = id
-            && names::may_be_answered(&write)
+            && names::may_be_written_behind(&write)
             && !self.earlier.is_again(id)
-            && let Some(done) = self.answer(id, &write).await
+            && let Some(done) = self.reply(id, &write).await
         {
             return done;
         }
         Box::pin(self.send(id, write)).await // large, and a delegate seldom needs it
     }
 
-    /// Fails a change that builds on a lost one. Not what the client does by itself: no application would hear of it.
+    /// Fails a change that builds on a lost one, except the client's own: no application would see that error.
     fn refuse_if_lost(self: &Arc<Self>, id: Option<OpId>, write: &Write) -> FsResult<()> {
         if id.is_none() || !self.lost.some() {
             return Ok(());
@@ -91,8 +91,8 @@ impl Shared {
         self.lost.change(&inos, names::writes_bytes(write)).inspect_err(|_| self.note_reports())
     }
 
-    /// Waits until the partitions of a change know what earlier client processes have answered. A change of names may
-    /// have to do with any of them.
+    /// Waits until the partitions of a change have the write-behind operations of earlier client processes. A change of
+    /// names may involve any of them.
     async fn open_gate(&self, write: &Write) {
         while self.recovering.load(Ordering::Acquire) > 0 {
             let changed = self.changed.notified();
@@ -110,8 +110,8 @@ impl Shared {
         }
     }
 
-    /// Answers a change from the shadow. None: the partition has to.
-    async fn answer(self: &Arc<Self>, id: OpId, write: &Write) -> Option<FsResult<WriteReply>> {
+    /// Serves a change from the shadow. None means that the partition has to serve it.
+    async fn reply(self: &Arc<Self>, id: OpId, write: &Write) -> Option<FsResult<WriteReply>> {
         let partition = self.partition_of(write.route().ino)?;
         {
             let (mut policy, dirs, now_ms) = (self.policy.lock(), names::directories(write), self.now().ms);
@@ -131,11 +131,11 @@ impl Shared {
             wanted.retain(|dir| self.may_be_given(*dir, partition));
             let slot = if wanted.is_empty() { self.known(partition)? } else { self.slot(partition) };
             let changed = self.changed.notified();
-            let answer = || match slot.at_once(|state| self.decide(&slot, state, (id, write), &wanted)) {
+            let decide = || match slot.at_once(|state| self.decide(&slot, state, (id, write), &wanted)) {
                 Break(verdict) => verdict,
                 Continue(new) => self.record(&slot, new),
             };
-            match slot.in_turn(answer).await {
+            match slot.in_turn(decide).await {
                 ChangeVerdict::Told(result) => {
                     if let Ok(reply) = &result {
                         self.note_directory(DirectoryPlace::of(write), reply, false);
@@ -164,14 +164,14 @@ impl Shared {
         }
     }
 
-    /// Who answers a change. `Continue`: the shadow, once the journal has it.
+    /// Decides who serves a change. `Continue` means the shadow, once the journal has the change.
     fn decide<'a>(
         self: &Arc<Self>,
         slot: &Arc<Slot>,
         state: &mut DelegationState,
         (id, write): (OpId, &'a Write),
         wanted: &[Ino],
-    ) -> ControlFlow<ChangeVerdict, NewAnswer<'a>> {
+    ) -> ControlFlow<ChangeVerdict, NewOperation<'a>> {
         let removed = match write {
             Write::Unlink(Unlink { parent, name, directory: true }) => state.subdirectory(self.session, *parent, name),
             _ => None,
@@ -195,16 +195,18 @@ impl Shared {
         }
         let (now, in_doubt) = (self.now(), slot.in_doubt.load(Ordering::Acquire));
         // What another partition does not take must not stop this one.
-        if in_doubt || !state.may_answer(now) || (self.is_full() && state.load().0 > 0) {
+        if in_doubt || !state.may_write_behind(now) || (self.is_full() && state.load().0 > 0) {
             return Break(ChangeVerdict::Wait);
         }
-        let shown = state.clock.plausible(names::time_shown(write), now.boot_ns);
-        let told = state.clock.next(Hlc(self.seen.load(Ordering::Relaxed)).max(shown), now.boot_ns);
-        let Some(answer) = state.shadow.as_mut().and_then(|shadow| shadow.try_answer(told, write)) else {
+        let (clock, shown) = (self.meta.cluster_clock(), state.clock.plausible(names::time_shown(write), now.boot_ns));
+        let after = clock.and_then(|clock| clock.stamp()).unwrap_or(shown);
+        let told = state.clock.next(Hlc(self.seen.load(Ordering::Relaxed)).max(after), now.boot_ns);
+        clock.inspect(|clock| clock.observe(told));
+        let Some(tentative) = state.shadow.as_mut().and_then(|shadow| shadow.try_reply(told, write)) else {
             let is_create = matches!(write, Write::Create(_));
             return Break(if is_create { ChangeVerdict::Behind(state.last_order()) } else { ChangeVerdict::Elsewhere });
         };
-        let TentativeAnswer { result, op, is_linked } = answer;
+        let TentativeReply { result, op, is_linked } = tentative;
         let (reply, op) = match (result, op) {
             (Ok(reply), Some(op)) => (reply, op),
             (Err(error), _) if error.code() >= FsError::NotLeader.code() => return Break(ChangeVerdict::Elsewhere),
@@ -216,13 +218,13 @@ impl Shared {
             state.take_back();
             return Break(ChangeVerdict::Wait);
         }
-        let (delegation, place) = (state.number, state.next_place());
-        Continue(NewAnswer { id, write, op, reply, touched, is_linked, delegation, place, now })
+        let (delegation, sequence) = (state.number, state.next_sequence());
+        Continue(NewOperation { id, write, op, reply, touched, is_linked, delegation, sequence, now })
     }
 
     /// Whether a partition can give this directory.
     fn may_be_given(&self, dir: Ino, partition: PartitionId) -> bool {
-        self.partition_of(dir) == Some(partition) && self.meta.level(dir) >= DELEGATION_LEVEL
+        self.partition_of(dir) == Some(partition)
     }
 
     /// A directory that the shadow lacks for a change in these directories, if this mount is to ask for it. All that
@@ -245,9 +247,9 @@ impl Shared {
     }
 
     /// Puts an operation into the journal. The caller has the turn but not the state: a stalled disk stops no reader.
-    fn record(&self, slot: &Slot, new: NewAnswer<'_>) -> ChangeVerdict {
-        let payload = encode((slot.partition, new.delegation, new.place), new.id, &new.op, &new.reply);
-        let records = self.records.as_ref().ok_or(AnswerRefusal::Broken);
+    fn record(&self, slot: &Slot, new: NewOperation<'_>) -> ChangeVerdict {
+        let payload = encode((slot.partition, new.delegation, new.sequence), new.id, &new.op, &new.reply);
+        let records = self.records.as_ref().ok_or(WriteBehindRefusal::Broken);
         let appended = records.and_then(|records| records.append(new.write.route().ino, &payload));
         slot.at_once(|state| {
             let verdict = match appended {
@@ -259,24 +261,24 @@ impl Shared {
                     self.release_records(&[record]);
                     ChangeVerdict::Elsewhere
                 }
-                Err(AnswerRefusal::Busy) => ChangeVerdict::DiskBusy,
-                Err(AnswerRefusal::Full) => ChangeVerdict::Elsewhere,
-                Err(AnswerRefusal::Broken) => ChangeVerdict::DiskFailed,
+                Err(WriteBehindRefusal::Busy) => ChangeVerdict::DiskBusy,
+                Err(WriteBehindRefusal::Full) => ChangeVerdict::Elsewhere,
+                Err(WriteBehindRefusal::Broken) => ChangeVerdict::DiskFailed,
             };
             state.take_back();
             verdict
         })
     }
 
-    /// Puts an operation that is in the journal behind those that the partition has yet to hear of.
+    /// Queues a journaled operation behind those that the partition has yet to receive.
     fn accept(
         &self,
         slot: &Slot,
         state: &mut DelegationState,
-        new: NewAnswer<'_>,
+        new: NewOperation<'_>,
         (record, bytes): (u64, usize),
     ) -> ChangeVerdict {
-        let NewAnswer { id, write, op, reply, touched, is_linked, place, now, .. } = new;
+        let NewOperation { id, write, op, reply, touched, is_linked, sequence, now, .. } = new;
         state.confirm();
         self.seen.fetch_max(op.told.0, Ordering::Relaxed); // the clock of another partition may be behind
         self.needed.lock().add(id, record);
@@ -294,7 +296,7 @@ impl Shared {
             _ => {}
         }
         let order = self.next_order();
-        state.push(PendingOp { place, op, record: Some((id, record)), bytes, since_ms: now.ms, order, touched });
+        state.push(PendingOp { sequence, op, record: Some((id, record)), bytes, since_ms: now.ms, order, touched });
         if is_linked {
             state.linked(order);
         }
@@ -313,7 +315,7 @@ impl Shared {
         ops >= limits::PENDING_OPS_MAX || (bytes + ops * PENDING_OP_BYTES) as u64 >= self.pending_bytes_max
     }
 
-    /// What a directory that is made or renamed means for later questions of the policy. `is_new`: it is not delegated.
+    /// Records a created or renamed directory for later queries of the policy. `is_new`: it is not delegated.
     fn note_directory(&self, place: Option<DirectoryPlace>, reply: &WriteReply, is_new: bool) {
         let Some(DirectoryPlace { dir, name }) = place else { return };
         match reply {
@@ -366,7 +368,7 @@ impl Shared {
         if let (Some(id), Err(error)) = (id, &result)
             && is_unknown(*error)
         {
-            self.earlier.expect([request_of(id)]); // it may have been executed, so it must not be answered here
+            self.earlier.expect([request_of(id)]); // it may have been executed, so it must not be served locally
         }
         if let Ok(reply) = &mut result {
             if let Some(sent) = sent.filter(|_| !dirs.is_empty()) {
@@ -380,8 +382,8 @@ impl Shared {
         result
     }
 
-    /// Takes note of the stamps in an answer, and of flags. `sent`: None = an earlier client process may have had the
-    /// change executed.
+    /// Records the stamps and flags in a reply. `sent`: None = an earlier client process may have had the change
+    /// executed.
     async fn see(self: &Arc<Self>, reply: &mut WriteReply, sent: Option<Now>) {
         let made = match reply {
             WriteReply::Created { attr, existed: false, .. } if attr.kind == FileKind::Directory => Some(*attr),
@@ -403,7 +405,7 @@ impl Shared {
     }
 
     /// Has everything returned and applied that this change must find at the partitions. Until the returned value is
-    /// dropped, nothing is answered here about the files that it names by number.
+    /// dropped, nothing is served locally about the files that it names by number.
     async fn make_way(self: &Arc<Self>, write: &Write) -> UnderWay {
         let mut way = UnderWay { shared: self.clone(), files: Vec::new(), sent: false };
         if self.slots.read().is_empty() {
@@ -435,8 +437,8 @@ impl Shared {
                         state.end();
                     }
                     for dir in &changed {
-                        if let Some(answered) = state.answered_in(*dir) {
-                            self.policy.lock().returned(*dir, answered);
+                        if let Some(write_behind) = state.write_behind_in(*dir) {
+                            self.policy.lock().returned(*dir, write_behind);
                         }
                     }
                     state.give_back(&changed, now, || self.next_order());
@@ -474,7 +476,7 @@ impl Shared {
         out
     }
 
-    /// Waits until a partition has applied everything up to this order, and has these directories back.
+    /// Waits until a partition has applied everything up to this order number, and has these directories back.
     async fn free(&self, slot: &Slot, order: u64, dirs: &[Ino]) {
         if order > 0 {
             slot.urge(order);
@@ -494,8 +496,8 @@ impl Shared {
         }
     }
 
-    /// A removal leaves behind everything that this mount has made before it, in whatever partition: a power cut must
-    /// not take the copy and the original. A partition that does not answer is not waited for.
+    /// A removal is ordered after everything that this mount has created before it, in whatever partition: a power cut
+    /// must not take both the copy and the original. It does not wait for a partition that does not respond.
     pub(super) async fn wait_for_makers(&self) {
         let order = self.next_order();
         let makers = async {
@@ -514,7 +516,7 @@ impl Shared {
 }
 
 impl Slot {
-    /// Whether something is pending that was made before this order.
+    /// Whether something is pending that was made before this order number.
     pub(super) fn makes_before(&self, order: u64) -> bool {
         self.oldest_maker.load(Ordering::Acquire) < order
     }
@@ -556,7 +558,7 @@ struct UnderWay {
 }
 
 impl UnderWay {
-    /// The partition has answered.
+    /// Ends the change when the partition has replied.
     async fn end(mut self, result: &mut FsResult<WriteReply>) {
         let attrs: Vec<_> = match result {
             Ok(reply) => reply.attrs_mut().into_iter().map(|attr| *attr).collect(),

@@ -1,7 +1,7 @@
-//! The delegation of this mount in one partition: what the client knows of its directories, and what it has answered
-//! and the partition has not applied yet.
+//! The delegation of this mount in one partition: what the client knows of its directories, and the write-behind
+//! operations that the partition has not applied yet.
 //!
-//! Nothing here asks or waits. One lock guards all of it, and is held for some microseconds.
+//! Nothing here sends an RPC or waits. One lock guards all of it, and is held for some microseconds.
 
 mod ahead;
 mod batches;
@@ -10,16 +10,16 @@ mod listing;
 use super::{
     names,
     policy::{IDLE_MS, idle},
-    stamps::AnswerClock,
+    stamps::WriteBehindClock,
 };
 use fusefs_meta_state::{PartitionConfig, Shadow};
 use fusefs_types::{
     Attr, Ino, SessionId,
-    answered::{AnsweredBatch, AnsweredBody, AnsweredOp},
     ids::OpId,
     limits,
     ops::{Delegated, Read, ReadReply, Write},
-    stream::CallBack,
+    stream::Recall,
+    write_behind::{WriteBehindBatch, WriteBehindBody, WriteBehindOp},
 };
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
@@ -27,14 +27,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 const BATCH_BYTES_MAX: usize = limits::COMMAND_BYTES_MAX / 4 * 3;
 /// Operations are gathered for so long, unless a call waits for them.
 const GATHER_MS: u64 = 20;
-/// While the partition takes nothing for longer, nothing more is answered here: a power cut would take all of that.
+/// While the partition takes nothing for longer, nothing more is acknowledged locally: a power cut would lose it all.
 const LATE_MS: u64 = 500;
 /// How long a removal waits for what was made before it in other partitions.
 pub(super) const HELD_MS: u64 = 1_000;
-/// When a directory is called back, those below it are returned, too, if they have been idle for so long: the caller is
+/// When a directory is recalled, those below it are returned, too, if they have been idle for so long: the caller is
 /// about to walk down.
 const IDLE_BELOW_MS: u64 = 1_000;
-/// Directories that a partition is asked for at a time, also ahead of need. The questions share raft entries.
+/// Directories that are requested from a partition at a time, also ahead of need. The requests share raft entries.
 const ASKING_MAX: usize = 8 * (limits::DELEGATE_EMPTY_MAX + 1);
 /// Between two looks for idle directories.
 const LOOK_MS: u64 = 10_000;
@@ -53,8 +53,8 @@ struct DelegatedDir {
     parent: Ino,
     /// Last change.
     used_ms: u64,
-    /// Changes that were answered in it.
-    answered: u32,
+    /// Write-behind changes that were made in it.
+    write_behind: u32,
     /// Its names are being read. The version is that of the grant.
     listing: Option<u64>,
     /// Names that were read.
@@ -67,8 +67,8 @@ struct DelegatedDir {
 
 /// An operation that the partition has not applied yet, as far as known.
 pub(super) struct PendingOp {
-    pub place: u64,
-    pub op: AnsweredOp,
+    pub sequence: u64,
+    pub op: WriteBehindOp,
     /// Of whom it was asked and its record in the journal. None: a directory is returned. That has no record, so
     /// nothing is recorded behind it before it is applied.
     pub record: Option<(OpId, u64)>,
@@ -83,8 +83,8 @@ pub(super) struct PendingOp {
 impl PendingOp {
     fn write(&self) -> Option<&Write> {
         match &self.op.body {
-            AnsweredBody::Write(write) => Some(write),
-            AnsweredBody::Return(_) => None,
+            WriteBehindBody::Write(write) => Some(write),
+            WriteBehindBody::Return(_) => None,
         }
     }
     /// The file that it makes and opens.
@@ -109,7 +109,7 @@ struct LastOps {
 
 /// A batch on its way.
 pub(super) struct SentBatch {
-    pub batch: AnsweredBatch,
+    pub batch: WriteBehindBatch,
     /// Files that the leader has to know as open.
     pub opened: Vec<Ino>,
     pub at: Now,
@@ -117,15 +117,15 @@ pub(super) struct SentBatch {
 
 /// What is to be sent.
 pub(super) enum NextBatch {
-    Due(AnsweredBatch),
-    /// Its first operation waits for other partitions: for what was made there up to this order.
+    Due(WriteBehindBatch),
+    /// Its first operation waits for other partitions: for what was made there up to this order number.
     Held(u64),
     /// Look again at this time, in ms.
     At(u64),
     Nothing,
 }
 
-/// What an answer of the partition has changed.
+/// What a reply of the partition has changed.
 #[derive(Default)]
 pub(super) struct Outcome {
     /// Records of operations that are applied.
@@ -134,13 +134,9 @@ pub(super) struct Outcome {
     pub lost: Vec<PendingOp>,
     /// Inodes of which applications were told something else than the partition has.
     pub differs: Vec<Ino>,
-    /// Late operations that met a change of another session.
-    pub conflicts: u32,
-    /// Inodes that these may have left otherwise than applications were told.
-    pub merged: Vec<Ino>,
     /// Ask for nothing for a time.
     pub tight: bool,
-    /// See [`fusefs_types::answered::BatchAnswer::closed`].
+    /// See [`fusefs_types::write_behind::WriteBehindReply::closed`].
     pub closed: bool,
     /// For how long a transaction has been in the way of the next operation.
     pub stuck_ms: u64,
@@ -151,9 +147,9 @@ pub(super) struct Outcome {
 pub(super) struct DelegationState {
     /// Number of the delegation, 0 = there is none.
     pub number: u64,
-    /// None while nothing is answered here.
+    /// None while nothing is served locally.
     pub shadow: Option<Shadow>,
-    pub clock: AnswerClock,
+    pub clock: WriteBehindClock,
     dirs: BTreeMap<Ino, DelegatedDir>,
     pending: VecDeque<PendingOp>,
     /// Place of the next operation.
@@ -174,7 +170,7 @@ pub(super) struct DelegationState {
     returns: usize,
     /// All directories are returned with what is pending, and the delegation ends.
     ending: bool,
-    /// What earlier client processes have answered, by delegation: it comes first, and calls wait.
+    /// Write-behind operations of earlier client processes, by delegation. They come first, and calls wait.
     earlier: VecDeque<(u64, VecDeque<PendingOp>)>,
     recovering: bool,
     /// The shadow is believed until then, on CLOCK_BOOTTIME.
@@ -185,11 +181,11 @@ pub(super) struct DelegationState {
     is_watched: bool,
     /// The batch on its way.
     sent_ms: Option<u64>,
-    /// The last answered one.
+    /// The last batch that got a reply.
     heard_ms: u64,
     held_ms: Option<u64>,
-    /// Since when this process knows that the pending operations may come after a revocation.
-    late_ms: Option<u64>,
+    /// Order of the first pending operation that must not be sent.
+    abandoned: Option<u64>,
     /// Since when the next operation waits for a transaction.
     stuck_ms: Option<u64>,
     looked_ms: u64,
@@ -214,7 +210,7 @@ impl DelegationState {
         self.touched.clear();
         self.makers.clear();
         match self.earlier.pop_front() {
-            None => self.recovering = false,
+            None => (self.recovering, self.abandoned) = (false, None),
             Some((number, ops)) => {
                 (self.number, self.ending) = (number, true);
                 ops.into_iter().for_each(|op| self.enter(op));
@@ -222,7 +218,7 @@ impl DelegationState {
         }
     }
 
-    /// Whether the partition has yet to hear of what earlier client processes have answered.
+    /// Whether the partition has yet to receive write-behind operations of earlier client processes.
     pub(super) fn is_recovering(&self) -> bool {
         self.recovering
     }
@@ -261,7 +257,7 @@ impl DelegationState {
         }
     }
 
-    /// The partition has answered a change of a file with these attributes.
+    /// Records the attributes in the partition's reply to a change of a file.
     pub(super) fn learn(&mut self, attr: &Attr) {
         if let Some(shadow) = &mut self.shadow {
             shadow.learn(attr);
@@ -275,21 +271,21 @@ impl DelegationState {
         trusted
     }
 
-    /// Whether a change may be answered here now.
-    pub(super) fn may_answer(&mut self, now: Now) -> bool {
+    /// Whether a change may be acknowledged locally now.
+    pub(super) fn may_write_behind(&mut self, now: Now) -> bool {
         let is_late = |since: Option<u64>| since.is_some_and(|at| now.ms >= at.saturating_add(LATE_MS));
         let late = is_late(self.sent_ms) || is_late(self.stuck_ms);
         self.is_trusted(now) && !late && !self.ending && self.returns == 0
     }
 
     /// Place of the next operation.
-    pub(super) fn next_place(&self) -> u64 {
+    pub(super) fn next_sequence(&self) -> u64 {
         self.next
     }
 
     /// The journal has the operation that the shadow has executed last.
     pub(super) fn confirm(&mut self) {
-        // A shadow that lacks a recorded operation must answer nothing more.
+        // A shadow that lacks a recorded operation must serve nothing more.
         if self.shadow.as_mut().is_some_and(|shadow| !shadow.confirm()) {
             self.end();
         }
@@ -302,12 +298,12 @@ impl DelegationState {
         }
     }
 
-    /// Takes an answered operation. Its directories have been used.
+    /// Takes a write-behind operation. Its directories have been used.
     pub(super) fn push(&mut self, op: PendingOp) {
         self.used_ms = op.since_ms;
         for ino in op.write().map(names::directories).unwrap_or_default() {
             if let Some(dir) = self.dirs.get_mut(&ino) {
-                (dir.used_ms, dir.answered) = (op.since_ms, dir.answered.saturating_add(1));
+                (dir.used_ms, dir.write_behind) = (op.since_ms, dir.write_behind.saturating_add(1));
             }
         }
         self.enter(op);
@@ -325,14 +321,14 @@ impl DelegationState {
         if op.makes() {
             self.makers.push_back(op.order);
         }
-        self.next = op.place.saturating_add(1);
+        self.next = op.sequence.saturating_add(1);
         self.bytes += op.bytes;
         self.pending.push_back(op);
     }
 
     /// Whether the sender has to look at what is pending: it looks by itself after the time for gathering.
     pub(super) fn is_news(&self) -> bool {
-        let full = self.pending.len() == limits::ANSWERED_OPS_MAX || self.bytes >= BATCH_BYTES_MAX;
+        let full = self.pending.len() == limits::WRITE_BEHIND_OPS_MAX || self.bytes >= BATCH_BYTES_MAX;
         full || (self.pending.len() == 1 && !self.is_watched)
     }
 
@@ -363,7 +359,7 @@ impl DelegationState {
         self.touched.get(&ino).map_or(0, |last| last.bytes)
     }
 
-    /// Whether everything up to this order is applied, or lost.
+    /// Whether everything up to this order number is applied, or lost.
     pub(super) fn is_applied(&self, order: u64) -> bool {
         !self.recovering && self.pending.front().is_none_or(|op| op.order > order)
     }
@@ -381,7 +377,7 @@ impl DelegationState {
     pub(super) fn begin_asking(&mut self, dir: Ino) -> Option<u64> {
         // It may have been removed here, and the partition would give what is about to go.
         let is_pending = self.last_order_of(dir) > 0;
-        // Questions that are under way together are for one delegation, which the mount has already.
+        // Concurrent requests are for one delegation, which the mount has already.
         let most = if self.number == 0 || self.asked_in_vain { 1 } else { ASKING_MAX };
         if self.asking.len() >= most || self.ending || self.recovering || is_pending || !self.asking.insert(dir) {
             return None;
@@ -396,8 +392,8 @@ impl DelegationState {
         self.renew |= self.number != 0; // perhaps it has ended
     }
 
-    /// It has. `sent`: when it was asked. Nothing is answered in the directory before all of its names are known.
-    /// False: they need not be read any more.
+    /// The partition has granted the directory. `sent` is the time of the request. Nothing is served locally in the
+    /// directory before all of its names are known. Returns false if they need not be read any more.
     pub(super) fn given(
         &mut self,
         (config, session): (PartitionConfig, SessionId),
@@ -409,7 +405,7 @@ impl DelegationState {
             return false; // it was given to a delegation that has ended, so it is free
         }
         if self.number == 0 {
-            (self.number, self.next) = (given.delegation, given.mark.saturating_add(1));
+            (self.number, self.next) = (given.delegation, given.watermark.saturating_add(1));
         }
         self.trusted_ns = self.trusted_ns.max(trust_from(sent));
         self.heard_ms = self.heard_ms.max(sent.ms);
@@ -430,7 +426,7 @@ impl DelegationState {
         if self.ending || here.is_empty() {
             return;
         }
-        // With the end of the delegation, a question for one more directory would be in vain.
+        // With the end of the delegation, a request for one more directory would be in vain.
         if here.len() == self.dirs.len() && self.asking.is_empty() {
             return self.end();
         }
@@ -444,7 +440,7 @@ impl DelegationState {
             return;
         }
         // An end wastes the reserved inode numbers, and `inode32` has few. So the next burst continues the delegation.
-        if quiet_ms >= IDLE_MS || self.dirs.len() > limits::ANSWERED_OPS_MAX {
+        if quiet_ms >= IDLE_MS || self.dirs.len() > limits::WRITE_BEHIND_OPS_MAX {
             return self.end();
         }
         self.return_each(self.dirs.keys().copied().collect(), now, order);
@@ -461,10 +457,10 @@ impl DelegationState {
             if let Some(shadow) = &mut self.shadow {
                 shadow.forget(ino);
             }
-            let body = AnsweredBody::Return(ino);
-            let op = AnsweredOp { told: self.clock.last(), makes: Ino(0), print: 0, found: Vec::new(), body };
-            let (place, since_ms, order) = (self.next, now.ms, order());
-            self.enter(PendingOp { place, op, record: None, bytes: 0, since_ms, order, touched: vec![ino] });
+            let body = WriteBehindBody::Return(ino);
+            let op = WriteBehindOp { told: self.clock.last(), makes: Ino(0), print: 0, found: Vec::new(), body };
+            let (sequence, since_ms, order) = (self.next, now.ms, order());
+            self.enter(PendingOp { sequence, op, record: None, bytes: 0, since_ms, order, touched: vec![ino] });
             self.returns += 1;
         }
     }
@@ -476,7 +472,7 @@ impl DelegationState {
     }
 
     /// Other sessions wait for directories.
-    pub(super) fn called_back(&mut self, asked: &CallBack, now: Now, order: impl FnMut() -> u64) {
+    pub(super) fn recalled(&mut self, asked: &Recall, now: Now, order: impl FnMut() -> u64) {
         if asked.delegation != self.number {
             // An earlier client process had it, and has left nothing. One that is being given is asked for again.
             if self.is_over() && self.asking.is_empty() {
@@ -488,8 +484,8 @@ impl DelegationState {
             return self.end();
         }
         let mut wanted: BTreeSet<Ino> = asked.dirs.iter().copied().collect();
-        // This mount does not know that it has a directory if the answer to its question was lost. It returns that,
-        // too: the leader would ask for ever.
+        // This mount does not know that it has a directory if the reply to its request was lost. It returns it,
+        // too, or the leader would recall it for ever.
         for dir in wanted.iter().filter(|dir| !self.asking.contains(*dir)) {
             self.dirs.entry(*dir).or_insert(DelegatedDir { used_ms: now.ms, ..DelegatedDir::default() });
         }
@@ -517,8 +513,8 @@ impl DelegationState {
     }
 }
 
-/// Until when the shadow is true, if the leader has answered something that was sent at this time. It gives the
-/// directories to others later than that.
+/// Until when the shadow is valid, if the leader has replied to something that was sent at this time. The leader gives
+/// the directories to others later than that.
 fn trust_from(sent: Now) -> u64 {
     sent.boot_ns.saturating_add(limits::SHADOW_TRUST_MS * 1_000_000)
 }
@@ -530,10 +526,10 @@ mod tests {
     use fusefs_meta_state::record::Inode;
     use fusefs_types::{
         FileKind, Hlc, Incarnation, Name, PartitionId, Token, VolumeId,
-        answered::{BatchAnswer, DelegationEnd},
         attr::inode_flags::IMMUTABLE,
         name::{cookie, name_hash},
         ops::{Create, DirEntry, NewNode, Unlink},
+        write_behind::{DelegationEnd, WriteBehindReply},
     };
 
     const WHO: (SessionId, Token) = (SessionId(7), Token { attach: 0, incarnation: Incarnation(1) });
@@ -554,15 +550,15 @@ mod tests {
 
     /// An operation whose place, order and record are the same number.
     fn pending(number: u64, write: Write) -> PendingOp {
-        let op = AnsweredOp {
+        let op = WriteBehindOp {
             told: Hlc(number),
             makes: Ino(0),
             print: 0,
             found: Vec::new(),
-            body: AnsweredBody::Write(write),
+            body: WriteBehindBody::Write(write),
         };
         let record = Some((OpId { number, ..OpId::default() }, number));
-        PendingOp { place: number, op, record, bytes: 10, since_ms: 0, order: number, touched: vec![DIR] }
+        PendingOp { sequence: number, op, record, bytes: 10, since_ms: 0, order: number, touched: vec![DIR] }
     }
 
     fn delegate(ops: impl IntoIterator<Item = Write>) -> DelegationState {
@@ -592,11 +588,11 @@ mod tests {
         }
     }
 
-    fn answer(state: &mut DelegationState, mark: u64, over: Option<DelegationEnd>) -> Outcome {
+    fn reply(state: &mut DelegationState, watermark: u64, over: Option<DelegationEnd>) -> Outcome {
         let (session, token) = WHO;
-        let batch = AnsweredBatch { session, token, delegation: 5, first: 1, ops: Vec::new(), ends: false };
+        let batch = WriteBehindBatch { session, token, delegation: 5, first: 1, ops: Vec::new(), ends: false };
         let sent = SentBatch { batch, opened: Vec::new(), at: at(0) };
-        state.answered(&sent, &BatchAnswer { mark, over, ..BatchAnswer::default() }, at(0))
+        state.replied(&sent, &WriteBehindReply { watermark, over, ..WriteBehindReply::default() }, at(0))
     }
 
     /// Checks: PROTOCOL 63; SEMANTICS metadata-changes.
@@ -605,12 +601,24 @@ mod tests {
         let mut state = delegate([make(), make(), remove(), make()]);
         let waits = |order| order > 2; // another partition has something that was made between the second and the third
         assert_eq!(places(&state.next_batch(WHO, (at(0), 4), waits)), [1, 2]);
-        answer(&mut state, 2, None);
-        (state.trusted_ns, state.late_ms) = (u64::MAX, None);
+        reply(&mut state, 2, None);
         assert!(matches!(state.next_batch(WHO, (at(50), 4), waits), NextBatch::Held(3)));
         assert!(matches!(state.next_batch(WHO, (at(49 + HELD_MS), 4), waits), NextBatch::Held(3)));
         assert_eq!(places(&state.next_batch(WHO, (at(50 + HELD_MS), 4), waits)), [3, 4], "it does not answer");
         assert_eq!(places(&state.next_batch(WHO, (at(60), 4), |_| false)), [3, 4]);
+    }
+
+    /// Checks: PROTOCOL 61.
+    #[test]
+    fn no_removal_is_sent_after_another_partition_has_refused_an_earlier_change() {
+        let mut state = delegate([remove(), make(), remove(), make()]);
+        state.abandon_removals_after(1);
+        assert_eq!(places(&state.next_batch(WHO, (at(0), 4), |_| false)), [1, 2]);
+        reply(&mut state, 2, None);
+        let last = state.next_batch(WHO, (at(0), 4), |_| false);
+        assert!(matches!(&last, NextBatch::Due(batch) if batch.ends && batch.ops.is_empty()));
+        assert_eq!(reply(&mut state, 2, Some(DelegationEnd::GivenBack)).lost.len(), 2);
+        assert!(state.is_over() && state.abandoned.is_none());
     }
 
     #[test]
@@ -620,7 +628,7 @@ mod tests {
         assert_eq!(places(&state.next_batch(WHO, (at(5), 1), |_| false)), [1]);
         assert_eq!(places(&state.next_batch(WHO, (at(GATHER_MS), 0), |_| false)), [1]);
         let mut state = delegate((0..300).map(|_| make()));
-        assert_eq!(places(&state.next_batch(WHO, (at(0), 0), |_| false)).len(), limits::ANSWERED_OPS_MAX);
+        assert_eq!(places(&state.next_batch(WHO, (at(0), 0), |_| false)).len(), limits::WRITE_BEHIND_OPS_MAX);
     }
 
     /// What a record is there for ends only when the partition has applied the operation.
@@ -628,41 +636,41 @@ mod tests {
     #[test]
     fn nothing_behind_the_mark_counts_as_applied() {
         let mut state = delegate([make(), make(), make()]);
-        let outcome = answer(&mut state, 2, None);
+        let outcome = reply(&mut state, 2, None);
         assert_eq!((outcome.applied, outcome.lost.len()), (vec![1, 2], 0));
         assert!(state.is_applied(2) && !state.is_applied(3));
-        let lost = answer(&mut state, 2, Some(DelegationEnd::Refused));
+        let lost = reply(&mut state, 2, Some(DelegationEnd::Refused));
         assert_eq!((lost.applied.len(), lost.lost.len()), (0, 1));
         assert!(state.is_over());
         // The partition has gone back to an older state.
         let mut state = delegate([make(), make(), make()]);
-        answer(&mut state, 2, None);
-        assert_eq!(answer(&mut state, 1, Some(DelegationEnd::Revoked)).lost.len(), 1);
+        reply(&mut state, 2, None);
+        assert_eq!(reply(&mut state, 1, Some(DelegationEnd::Revoked)).lost.len(), 1);
     }
 
     #[test]
-    fn what_a_revoked_delegate_has_answered_is_sent_and_nothing_more_is_answered() {
+    fn what_a_revoked_delegate_has_acknowledged_is_sent_and_nothing_more_is_acknowledged() {
         let mut state = delegate([make(), make()]);
-        assert!(answer(&mut state, 1, Some(DelegationEnd::Revoked)).lost.is_empty());
-        assert!(!state.may_answer(at(0)));
+        assert!(reply(&mut state, 1, Some(DelegationEnd::Revoked)).lost.is_empty());
+        assert!(!state.may_write_behind(at(0)));
         let next = state.next_batch(WHO, (at(0), 0), |_| false);
         assert!(matches!(&next, NextBatch::Due(batch) if batch.ends && batch.first == 2));
-        assert!(answer(&mut state, 2, Some(DelegationEnd::GivenBack)).lost.is_empty());
+        assert!(reply(&mut state, 2, Some(DelegationEnd::GivenBack)).lost.is_empty());
         assert!(state.is_over());
     }
 
-    /// The answer to a question may be lost, and the leader asks until it has the directory back.
+    /// The reply to a request may be lost, and the leader repeats its recall until it has the directory back.
     #[test]
     fn a_directory_is_returned_that_the_mount_does_not_know_to_have() {
         let (group, other) = (PartitionId(1), Ino(11));
-        let asked = CallBack { group, delegation: 5, dirs: vec![other], all: false };
+        let asked = Recall { group, delegation: 5, dirs: vec![other], all: false };
         let mut state = delegate([make()]);
         state.born(DIR, Ino(1), at(0));
-        state.called_back(&asked, at(0), || 2);
-        assert!(state.is_moving(other) && !state.is_moving(DIR) && !state.may_answer(at(0)));
+        state.recalled(&asked, at(0), || 2);
+        assert!(state.is_moving(other) && !state.is_moving(DIR) && !state.may_write_behind(at(0)));
         assert_eq!(places(&state.next_batch(WHO, (at(0), 0), |_| false)), [1, 2]);
-        answer(&mut state, 2, None);
-        assert!(!state.has(other) && state.has(DIR) && state.may_answer(at(0)));
+        reply(&mut state, 2, None);
+        assert!(!state.has(other) && state.has(DIR) && state.may_write_behind(at(0)));
     }
 
     #[test]
@@ -697,20 +705,21 @@ mod tests {
         assert_eq!(state.begin_asking(Ino(11)), Some(5));
         state.end();
         assert!(matches!(state.next_batch(WHO, (at(0), 0), |_| false), NextBatch::Due(batch) if batch.ends));
-        answer(&mut state, 0, Some(DelegationEnd::GivenBack));
+        reply(&mut state, 0, Some(DelegationEnd::GivenBack));
         assert!(state.is_over() && state.begin_asking(DIR).is_none(), "one question at a time");
         state.refused(Ino(11));
         assert_eq!(state.begin_asking(DIR), Some(0));
     }
 
-    /// The page was read before the flag was set, and arrives behind the answer that has it.
+    /// The page was read before the flag was set, and arrives after the reply that has the flag.
     /// Checks: PROTOCOL 67.
     #[test]
     fn a_flag_that_is_told_while_names_are_read_keeps_them() {
         const KEY: [u8; 16] = [3; 16];
         let attr = |ino, kind, flags| Attr { flags, ..Inode::new(kind, 0o755, 0, 0, Hlc(5)).attr(Ino(ino)) };
         let dir = Attr { trunc_seq: 3, ..attr(DIR.0, FileKind::Directory, 0) };
-        let given = Delegated { attr: dir, depth: 3, delegation: 5, mark: 0, level: 7, numbers: vec![(900, 1000)] };
+        let given =
+            Delegated { attr: dir, depth: 3, delegation: 5, watermark: 0, level: 7, numbers: vec![(900, 1000)] };
         let (volume, partition) = (VolumeId(1), PartitionId(1));
         let config = PartitionConfig { volume, partition, ranges: Vec::new(), hash_key: KEY };
         let mut state = DelegationState::default();
@@ -725,7 +734,7 @@ mod tests {
         assert!(state.listed(&given, &Bytes::new()));
         let alone = ["kept", "f"].map(|text| {
             let write = Write::Unlink(Unlink { parent: DIR, name: Name::new(text).unwrap(), directory: false });
-            state.shadow.as_ref().unwrap().answer(Hlc(9), &write).is_some()
+            state.shadow.as_ref().unwrap().reply(Hlc(9), &write).is_some()
         });
         assert_eq!(alone, [false, true]);
     }
@@ -734,30 +743,30 @@ mod tests {
     fn a_transaction_that_stays_in_the_way_is_noticed() {
         let mut state = delegate([make()]);
         let (session, token) = WHO;
-        let batch = AnsweredBatch { session, token, delegation: 5, first: 1, ops: Vec::new(), ends: false };
+        let batch = WriteBehindBatch { session, token, delegation: 5, first: 1, ops: Vec::new(), ends: false };
         let mut waited = |from, to| {
             let sent = SentBatch { batch: batch.clone(), opened: Vec::new(), at: at(from) };
-            state.answered(&sent, &BatchAnswer { waits: true, ..BatchAnswer::default() }, at(to)).stuck_ms
+            state.replied(&sent, &WriteBehindReply { waits: true, ..WriteBehindReply::default() }, at(to)).stuck_ms
         };
         assert_eq!([waited(100, 4_100), waited(4_200, 8_200)], [4_000, 8_100]);
-        assert!(!state.may_answer(at(8_250)), "a power cut would take more and more");
+        assert!(!state.may_write_behind(at(8_250)), "a power cut would take more and more");
         let sent = SentBatch { batch, opened: Vec::new(), at: at(8_300) };
-        let done = state.answered(&sent, &BatchAnswer { mark: 1, ..BatchAnswer::default() }, at(8_400));
-        assert!(done.stuck_ms == 0 && state.may_answer(at(8_400)));
+        let done = state.replied(&sent, &WriteBehindReply { watermark: 1, ..WriteBehindReply::default() }, at(8_400));
+        assert!(done.stuck_ms == 0 && state.may_write_behind(at(8_400)));
     }
 
     #[test]
     fn earlier_delegations_come_one_after_the_other() {
-        let ops = |places: &[u64]| places.iter().map(|place| pending(*place, make())).collect();
+        let ops = |places: &[u64]| places.iter().map(|sequence| pending(*sequence, make())).collect();
         let mut state = DelegationState::recovering(VecDeque::from([(3, ops(&[4, 7])), (5, ops(&[1]))]));
         let next = state.next_batch(WHO, (at(0), 0), |_| false);
         assert!(matches!(&next, NextBatch::Due(b) if b.delegation == 3 && b.ops.len() == 1 && !b.ends), "a gap");
-        assert_eq!(answer(&mut state, u64::MAX, None).applied, [4, 7]);
+        assert_eq!(reply(&mut state, u64::MAX, None).applied, [4, 7]);
         assert!(state.is_recovering() && !state.is_applied(0));
         assert!(
             matches!(state.next_batch(WHO, (at(0), 0), |_| false), NextBatch::Due(b) if b.delegation == 5 && b.ends)
         );
-        answer(&mut state, 1, Some(DelegationEnd::GivenBack));
+        reply(&mut state, 1, Some(DelegationEnd::GivenBack));
         assert!(!state.is_recovering() && state.is_over());
     }
 
@@ -765,13 +774,16 @@ mod tests {
     #[test]
     fn a_shadow_is_true_for_as_long_as_the_leader_waits() {
         let mut state = delegate([]);
-        answer(&mut state, 0, None);
-        assert!(state.may_answer(at(limits::SHADOW_TRUST_MS - 1)));
-        assert!(!state.may_answer(at(limits::SHADOW_TRUST_MS)));
+        reply(&mut state, 0, None);
+        assert!(state.may_write_behind(at(limits::SHADOW_TRUST_MS - 1)));
+        assert!(!state.may_write_behind(at(limits::SHADOW_TRUST_MS)));
         let renewal = state.next_batch(WHO, (at(limits::SHADOW_TRUST_MS), 0), |_| false);
         assert!(matches!(renewal, NextBatch::Due(batch) if batch.ops.is_empty() && !batch.ends), "a call waits");
-        answer(&mut state, 0, None);
+        reply(&mut state, 0, None);
         state.sent(at(0));
-        assert!(state.may_answer(at(LATE_MS - 1)) && !state.may_answer(at(LATE_MS)), "the partition does not answer");
+        assert!(
+            state.may_write_behind(at(LATE_MS - 1)) && !state.may_write_behind(at(LATE_MS)),
+            "the partition does not answer"
+        );
     }
 }

@@ -1,6 +1,6 @@
-//! How this mount gets a directory for itself: it asks the partition, then it reads all names in the directory.
+//! How this mount gets a directory delegated: it sends a request to the partition, then reads all names in it.
 //!
-//! These are exactly the names that the directory has when the first operation is answered there:
+//! These are exactly the names that the directory has at the first write-behind operation there:
 //! - The grant gives the directory a version that it never had. From then on no other session changes a name in it, and
 //!   operations of this mount on it wait.
 //! - Each page is read behind the grant, and has the version and the last change that the directory was given with. If
@@ -12,9 +12,9 @@ use bytes::Bytes;
 use fusefs_types::{
     Attr, FsError, Ino,
     acl::AclKind,
-    answered::AnsweredBatch,
     limits::READDIR_ENTRIES_MAX,
-    ops::{DELEGATE_EMPTY_LEVEL, Delegate, DelegateEmpty, Delegated, Read, ReadReply, Write, WriteReply},
+    ops::{Delegate, DelegateEmpty, Delegated, Read, ReadReply, Write, WriteReply},
+    write_behind::WriteBehindBatch,
 };
 use std::sync::Arc;
 
@@ -42,11 +42,11 @@ fn version(dir: &Attr) -> (u64, u64) {
 
 impl Shared {
     /// Asks a partition for a directory. Its caller may go away meanwhile; this goes on.
-    pub(super) async fn ask(self: Arc<Self>, slot: Arc<Slot>, question: Delegate) {
+    pub(super) async fn ask(self: Arc<Self>, slot: Arc<Slot>, query: Delegate) {
         let sent = self.now();
-        let answer = self.meta.write_internal(Write::Delegate(question)).await;
+        let reply = self.meta.write_internal(Write::Delegate(query)).await;
         let now = self.now();
-        match answer {
+        match reply {
             Ok(WriteReply::Delegated(given)) => {
                 let pages = self.policy.lock().given(&given, now.ms);
                 let with = (self.config(slot.partition), self.session);
@@ -69,12 +69,12 @@ impl Shared {
             }
             other => {
                 let error = other.err().unwrap_or(FsError::Io);
-                tracing::debug!(dir = %question.dir, partition = %slot.partition, %error, "no delegation");
-                self.policy.lock().refused(question.dir, now.ms);
+                tracing::debug!(dir = %query.dir, partition = %slot.partition, %error, "no delegation");
+                self.policy.lock().refused(query.dir, now.ms);
                 if error == FsError::NoSpace {
                     self.policy.lock().pause(slot.partition, now.ms);
                 }
-                slot.with(|state| state.refused(question.dir)).await;
+                slot.with(|state| state.refused(query.dir)).await;
             }
         }
         slot.work.notify_one();
@@ -84,21 +84,21 @@ impl Shared {
     /// Asks for empty directories in one from which another is about to be removed. 1 RPC and 1 commit for up to 64.
     pub(super) fn ask_ahead(self: &Arc<Self>, slot: &Arc<Slot>, state: &mut DelegationState, parent: Ino) {
         let now_ms = self.now().ms;
-        if self.meta.level(parent) < DELEGATE_EMPTY_LEVEL || self.policy.lock().is_paused(parent, now_ms) {
+        if self.policy.lock().is_paused(parent, now_ms) {
             return;
         }
         let is_here = |dir| self.partition_of(dir) == Some(slot.partition);
         let is_wanted = |dir| is_here(dir) && self.policy.lock().wants_removed(dir, slot.partition, now_ms);
-        if let Some(question) = state.begin_asking_ahead(self.session, parent, is_wanted) {
-            self.spawn(self.clone().ask_for_empty(slot.clone(), question));
+        if let Some(query) = state.begin_asking_ahead(self.session, parent, is_wanted) {
+            self.spawn(self.clone().ask_for_empty(slot.clone(), query));
         }
     }
 
-    async fn ask_for_empty(self: Arc<Self>, slot: Arc<Slot>, question: DelegateEmpty) {
-        let asked = question.dirs.clone();
-        let given = match self.meta.write_internal(Write::DelegateEmpty(question)).await {
+    async fn ask_for_empty(self: Arc<Self>, slot: Arc<Slot>, query: DelegateEmpty) {
+        let asked = query.dirs.clone();
+        let given = match self.meta.write_internal(Write::DelegateEmpty(query)).await {
             Ok(WriteReply::DelegatedEmpty(given)) => given,
-            _ => Vec::new(), // each is asked for when it is needed, and that question tells what is wrong
+            _ => Vec::new(), // each is requested when it is needed, and that request reports what is wrong
         };
         // A grant makes a version, which must not look like the change of another mount.
         self.policy.lock().changed(&asked, None, self.now().ms);
@@ -107,15 +107,15 @@ impl Shared {
         self.changed.notify_waiters();
     }
 
-    /// Sets the clock of answers. A grant has only the time of the directory's last change, which may be long ago: so
-    /// this costs 1 RPC unless the partition has told its time lately. False: it does not tell it.
+    /// Sets the write-behind clock. A grant has only the time of the directory's last change, which may be long ago. So
+    /// this costs 1 RPC unless the partition has reported its time lately. Returns false if it does not report it.
     async fn learn_time(&self, slot: &Slot, given: &Delegated) -> bool {
         if slot.with(|state| state.clock.is_unsure(self.now().boot_ns)).await {
             let (session, token, delegation) = (self.session, self.token, given.delegation);
-            let first = given.mark.saturating_add(1);
-            let renewal = AnsweredBatch { session, token, delegation, first, ops: Vec::new(), ends: false };
-            let Ok(answer) = self.meta.send_answered(slot.partition, &renewal, &[]).await else { return false };
-            slot.with(|state| state.clock.heard(answer.stamp, self.now().boot_ns)).await;
+            let first = given.watermark.saturating_add(1);
+            let renewal = WriteBehindBatch { session, token, delegation, first, ops: Vec::new(), ends: false };
+            let Ok(reply) = self.meta.send_write_behind(slot.partition, &renewal, &[]).await else { return false };
+            slot.with(|state| state.clock.heard(reply.stamp, self.now().boot_ns)).await;
         }
         slot.with(|state| state.clock.seen(given.attr.change, self.now().boot_ns)).await;
         true

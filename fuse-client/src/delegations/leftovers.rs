@@ -3,15 +3,15 @@
 
 use super::successor::unproven_operations;
 use crate::meta::Meta;
-use fusefs_data_path::{AnswerRecords, Replay};
+use fusefs_data_path::{Replay, WriteBehindRecords};
 use fusefs_types::{
     FsResult, Hlc, Ino,
-    answered::AnsweredBody,
     ops::{Piece, Read, ReadReply, Write, WriteReply},
+    write_behind::WriteBehindBody,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What became of the answered operations of a journal.
+/// What became of the write-behind operations of a journal.
 #[derive(Default)]
 pub(crate) struct Leftovers {
     /// The volume may lack some that are no commits. Nothing was sent then.
@@ -22,7 +22,7 @@ pub(crate) struct Leftovers {
     pub bytes: u64,
 }
 
-/// A commit with its record, and the version that its caller was told.
+/// A commit with its record, and the version that its caller received.
 struct LeftCommit {
     record: Option<u64>,
     told: Hlc,
@@ -42,13 +42,13 @@ fn file_of(write: &Write) -> Option<Ino> {
 /// Writes the commits that the volume lacks to those files that are unchanged since. To be called before the
 /// journal's other writes are screened, which may be based on these commits.
 pub(crate) async fn write_leftovers(meta: &dyn Meta, journal: &mut Replay) -> Leftovers {
-    let mut records = AnswerRecords::of(journal);
+    let mut records = WriteBehindRecords::of(journal);
     let found = records.recovered();
     let (unreadable, ops) = unproven_operations(meta, &found).await;
     let mut left = Leftovers { has_names: unreadable > 0, ..Leftovers::default() };
     let mut files = BTreeMap::<Ino, Vec<LeftCommit>>::new();
     for pending in ops {
-        let AnsweredBody::Write(write) = pending.op.body else { continue }; // delegations end with their session
+        let WriteBehindBody::Write(write) = pending.op.body else { continue }; // delegations end with their session
         let (record, told) = (pending.record.map(|(_, record)| record), pending.op.told);
         match file_of(&write) {
             Some(ino) => files.entry(ino).or_default().push(LeftCommit { record, told, write }),
@@ -77,8 +77,8 @@ pub(crate) async fn write_leftovers(meta: &dyn Meta, journal: &mut Replay) -> Le
     left
 }
 
-/// Returns the version that the last commit was to give the file, and the one that it has given it. None: the file
-/// has changed since the first was answered.
+/// Returns the version that the last commit was to give the file, and the one that it has given it. None: the file has
+/// changed since the first was acknowledged.
 async fn write_file(meta: &dyn Meta, ino: Ino, commits: &[LeftCommit]) -> FsResult<Option<(Hlc, Hlc)>> {
     let ReadReply::Attr(attr) = meta.read(Read::GetAttr { ino }).await? else { return Ok(None) };
     if commits.iter().any(|commit| attr.change >= commit.told) {

@@ -1,4 +1,4 @@
-//! Acknowledged operations that a partition has refused, and the errors by which applications hear of them.
+//! Acknowledged operations that a partition has refused, and the errors that report them to applications.
 //!
 //! Their records stay in the journal, so each later client process finds them refused again. The journal therefore
 //! notes each error that was reported.
@@ -41,7 +41,7 @@ impl Shared {
     }
 }
 
-/// What was answered and is lost. The next fsync and the next change of each inode fail, once.
+/// Write-behind operations that are lost. The next fsync and the next change of each inode fail, once.
 #[derive(Default)]
 pub(super) struct LostInodes {
     some: AtomicBool,
@@ -91,7 +91,7 @@ impl LostInodes {
         self.some.store(true, Ordering::Release);
     }
 
-    /// For the caller of the operation with this order, which is not pending any more.
+    /// For the caller of the operation with this order number, which is not pending any more.
     pub(super) fn operation(&self, order: u64) -> FsResult<()> {
         let lost = self.some() && self.state.lock().orders.contains(&order);
         if lost { Err(FsError::DelegationLost) } else { Ok(()) }
@@ -130,16 +130,21 @@ mod tests {
     use super::*;
     use fusefs_types::{
         Hlc,
-        answered::{AnsweredBody, AnsweredOp},
+        write_behind::{WriteBehindBody, WriteBehindOp},
     };
 
     /// A call waits for its partition when the journal has stalled.
     #[test]
     fn the_caller_of_a_lost_operation_hears_of_it_also_after_an_fsync_has() {
         let (lost, dir) = (LostInodes::default(), Ino(10));
-        let op =
-            AnsweredOp { told: Hlc(1), makes: Ino(0), print: 0, found: Vec::new(), body: AnsweredBody::Return(dir) };
-        lost.add(&[PendingOp { place: 1, op, record: None, bytes: 0, since_ms: 0, order: 7, touched: vec![dir] }]);
+        let op = WriteBehindOp {
+            told: Hlc(1),
+            makes: Ino(0),
+            print: 0,
+            found: Vec::new(),
+            body: WriteBehindBody::Return(dir),
+        };
+        lost.add(&[PendingOp { sequence: 1, op, record: None, bytes: 0, since_ms: 0, order: 7, touched: vec![dir] }]);
         assert_eq!((lost.settle(dir), lost.settle(dir)), (Err(FsError::DelegationLost), Ok(())));
         assert_eq!((lost.operation(7), lost.operation(6)), (Err(FsError::DelegationLost), Ok(())));
     }

@@ -1,25 +1,26 @@
-//! Delegations (`docs/design/delegations.md`): a mount that is alone in a directory answers for its partition, and
-//! tells it of many operations in one command.
+//! Delegations (`docs/design/delegations.md`): a mount that is alone in a directory acknowledges operations locally, in
+//! place of its partition, and sends many of these write-behind operations in one command.
 //!
-//! [`Delegations`] is a [`Meta`] around the client's own one. The file system above it does not know who answers. The
+//! [`Delegations`] is a [`Meta`] around the client's own one. The file system above it does not know who replies. The
 //! client has a second value of a partition's state, the *shadow* ([`fusefs_meta_state::Shadow`]), with the directories
-//! that are delegated to it. The same code answers there, and later in the partition.
+//! that are delegated to it. The same code executes an operation there, and later in the partition.
 //!
 //! | file | job |
 //! |---|---|
-//! | `changes`, `questions` | who answers a call: the shadow, or the partition behind what is pending |
+//! | `changes`, `queries` | who serves a call: the shadow, or the partition after the pending operations |
 //! | `grants` | how this mount gets a directory for itself, and learns the names in it |
 //! | `delegation` | shadow and pending operations of one partition, as a value behind a lock |
-//! | `sender` | a task for each partition: batches, renewals, call backs |
-//! | `policy`, `burst` | when a directory is asked for and returned |
+//! | `sender` | a task for each partition: batches, renewals, recalls |
+//! | `policy`, `burst` | when a directory is requested and returned |
 //! | `successor`, `lost` | what earlier client processes have left; what a partition has refused |
 //! | `records`, `stamps`, `opened`, `names` | the journal's records; times; open files; inodes that a call is about |
 //!
 //! # Locks
 //!
-//! First the turn of one delegation, then its state, then one of the small ones. No task has two states, or waits with
-//! a lock. The turn orders all that changes the shadow or takes a place. A thread may wait for the journal's disk with
-//! it, so others only try it, and wait in the runtime. Questions, batches and renewals need only the state.
+//! The order is the turn of one delegation, then its state, then one of the small locks. No task has two states, or
+//! waits with a lock. The turn serializes all that changes the shadow or takes a sequence number. A thread may wait for
+//! the journal's disk with it, so others only try it, and wait in the runtime. Queries, batches and renewals need only
+//! the state.
 
 mod burst;
 mod changes;
@@ -31,16 +32,16 @@ mod lost;
 mod names;
 mod opened;
 mod policy;
-mod questions;
+mod queries;
 mod records;
 mod sender;
 mod stamps;
 mod successor;
 
-use crate::meta::{Forget, Holders, Meta, Partitions, Settle};
+use crate::meta::{Forget, Meta, Partitions, SessionListener, Settle};
 use async_trait::async_trait;
 use delegation::{DelegationState, Now, PendingOp};
-use fusefs_data_path::AnswerRecords;
+use fusefs_data_path::WriteBehindRecords;
 use fusefs_meta_state::PartitionConfig;
 use fusefs_types::{
     Clock, FsError, FsResult, Ino, KeyRange, PartitionId, RangeKey, SessionId, Token, VolumeId,
@@ -49,7 +50,7 @@ use fusefs_types::{
     lock::LockTurn,
     ops::{Read, ReadReply, Write, WriteReply},
     problems::Problems,
-    stream::CallBack,
+    stream::Recall,
 };
 use lost::LostInodes;
 use opened::OpenedFiles;
@@ -79,11 +80,11 @@ const QUICK: Duration = Duration::from_millis(2);
 const DISK_PAUSE: Duration = Duration::from_millis(10);
 
 /// What [`Delegations`] are made of.
-pub struct DelegationParts<R = AnswerRecords> {
+pub struct DelegationParts<R = WriteBehindRecords> {
     /// Metadata of the volume.
     pub meta: Arc<dyn Partitions>,
-    /// The mount's journal. What earlier client processes have left in it is told to the partitions first.
-    /// An `Option` that is None: the mount has none, asks for nothing, and returns what is called back.
+    /// The mount's journal. What earlier client processes have left in it is sent to the partitions first.
+    /// An `Option` that is None: the mount has none, requests nothing, and returns what is recalled.
     pub records: R,
     /// Clocks.
     pub clock: Arc<dyn Clock>,
@@ -95,7 +96,7 @@ pub struct DelegationParts<R = AnswerRecords> {
     pub volume: VolumeId,
     /// Its key for the order of names.
     pub hash_key: [u8; 16],
-    /// Files that an earlier client process has left open. It may have told no partition of the last ones.
+    /// Files that an earlier client process has left open. It may have reported the last ones to no partition.
     pub open: Vec<Ino>,
     /// Whether this mount asks for directories. If not, it only ends what earlier processes have begun.
     pub asks: bool,
@@ -106,7 +107,7 @@ pub struct DelegationParts<R = AnswerRecords> {
     pub problems: Option<Problems>,
 }
 
-/// Metadata of a mount that may answer for the partitions. Must be made inside a tokio runtime.
+/// Metadata of a mount that may reply in place of the partitions. It must be made inside a tokio runtime.
 pub struct Delegations {
     shared: Arc<Shared>,
     /// Ends the tasks.
@@ -117,7 +118,7 @@ pub struct Delegations {
 struct Shared {
     meta: Arc<dyn Partitions>,
     /// None: the journal has failed, and this client only returns what earlier ones held.
-    records: Option<AnswerRecords>,
+    records: Option<WriteBehindRecords>,
     clock: Arc<dyn Clock>,
     session: SessionId,
     token: Token,
@@ -139,12 +140,12 @@ struct Shared {
     earlier: EarlierRequests,
     lost: LostInodes,
     forget: OnceLock<Forget>,
-    /// Number of the last answered operation, of all partitions.
+    /// Order number of the last write-behind operation, across all partitions.
     order: AtomicU64,
-    /// Highest version that an answer of a partition had.
+    /// Highest version that a reply of a partition had.
     seen: AtomicU64,
     load: Arc<PendingLoad>,
-    /// Partitions that have yet to hear of what earlier client processes have answered.
+    /// Partitions that have yet to receive write-behind operations of earlier client processes.
     recovering: AtomicUsize,
     /// Something has changed for which calls may wait.
     changed: Notify,
@@ -165,13 +166,13 @@ struct Slot {
     load: Arc<PendingLoad>,
     /// The task has something to do.
     work: Notify,
-    /// Everything up to this order is to be sent at once.
+    /// Everything up to this order number is to be sent at once.
     urgent: AtomicU64,
     /// [`DelegationState::oldest_maker`], for other partitions.
     oldest_maker: AtomicU64,
     memory: AtomicU64,
     /// Directories that others want.
-    asked: Mutex<Vec<CallBack>>,
+    asked: Mutex<Vec<Recall>>,
     /// Changes under way at the partition, by inode of the shadow.
     under_way: Mutex<HashMap<Ino, u32>>,
     /// The outcome of such a change is not known, so the shadow may be wrong.
@@ -235,7 +236,7 @@ impl Slot {
         done
     }
 
-    /// Has everything up to this order sent now.
+    /// Has everything up to this order number sent now.
     fn urge(&self, order: u64) {
         self.urgent.fetch_max(order, Ordering::AcqRel);
         self.work.notify_one();
@@ -243,17 +244,20 @@ impl Slot {
 }
 
 impl Delegations {
-    /// Starts them. Until the partitions have heard of what earlier client processes have answered, calls wait.
-    pub fn new(parts: DelegationParts<impl Into<Option<AnswerRecords>>>) -> Delegations {
+    /// Starts them. Calls wait until the partitions have the write-behind operations of earlier client processes.
+    pub fn new(parts: DelegationParts<impl Into<Option<WriteBehindRecords>>>) -> Delegations {
         Delegations::with_pace(parts, DelegationPace::default())
     }
 
     /// The same at another pace.
-    pub fn with_pace(parts: DelegationParts<impl Into<Option<AnswerRecords>>>, pace: DelegationPace) -> Delegations {
+    pub fn with_pace(
+        parts: DelegationParts<impl Into<Option<WriteBehindRecords>>>,
+        pace: DelegationPace,
+    ) -> Delegations {
         let DelegationParts { meta, records, clock, session, token, volume, hash_key, open, asks, memory, problems } =
             parts;
-        let mut records: Option<AnswerRecords> = records.into();
-        let found = records.as_mut().map(AnswerRecords::recovered).unwrap_or_default();
+        let mut records: Option<WriteBehindRecords> = records.into();
+        let found = records.as_mut().map(WriteBehindRecords::recovered).unwrap_or_default();
         let asks = asks && records.is_some();
         let (left, earlier) = successor::sort(&found);
         let mut needed = NeededRecords::default();
@@ -378,7 +382,7 @@ impl Shared {
         PartitionConfig { volume: self.volume, partition, ranges: Vec::new(), hash_key: self.hash_key }
     }
 
-    /// Waits until a partition has applied everything up to this order.
+    /// Waits until a partition has applied everything up to this order number.
     async fn applied(&self, slot: &Slot, order: u64) {
         slot.urge(order);
         loop {
@@ -419,7 +423,7 @@ impl Shared {
         self.lost.settle(ino).inspect_err(|_| self.note_reports())
     }
 
-    /// Nothing can ask for the answer of this request again.
+    /// Nothing can ask for the reply to this request again.
     fn release(&self, request: records::RequestKey) {
         let done = self.needed.lock().acknowledged(request);
         self.release_records(&done);
@@ -450,10 +454,10 @@ impl Meta for Delegations {
         self.shared.change(None, write).await
     }
     async fn read(&self, read: Read) -> FsResult<ReadReply> {
-        self.shared.question(read).await
+        self.shared.query(read).await
     }
     async fn settle(&self, ino: Option<Ino>, why: Settle) -> FsResult<()> {
-        self.shared.settle(ino, why).await
+        crate::meta::unless_suspended(self, self.shared.settle(ino, why)).await
     }
     fn hurry(&self, ino: Ino) {
         if let Some(slot) = self.shared.known_of(ino)
@@ -478,8 +482,8 @@ impl Meta for Delegations {
             }
         }
     }
-    async fn answers(&self, ino: Ino) -> bool {
-        self.shared.answers(ino)
+    async fn would_write_behind(&self, ino: Ino) -> bool {
+        self.shared.would_write_behind(ino)
     }
     fn tell_closes(&self) {
         self.shared.meta.tell_closes();
@@ -493,6 +497,9 @@ impl Meta for Delegations {
     fn level(&self, ino: Ino) -> u32 {
         self.shared.meta.level(ino)
     }
+    fn clock_uncertainty_ns(&self, ino: Ino) -> u64 {
+        self.shared.meta.clock_uncertainty_ns(ino)
+    }
     fn is_delegated_elsewhere(&self, dir: Ino) -> bool {
         self.shared.meta.is_delegated_elsewhere(dir)
     }
@@ -504,6 +511,9 @@ impl Meta for Delegations {
     }
     async fn wait_lease(&self) -> FsResult<()> {
         self.shared.meta.wait_lease().await
+    }
+    async fn wait_suspended(&self) {
+        self.shared.meta.wait_suspended().await;
     }
     fn acknowledge(&self, op: OpId) {
         self.shared.release(request_of(op));
@@ -527,47 +537,47 @@ impl Meta for Delegations {
         self.shared.earlier.expect(unfinished.iter().map(|number| (Origin::Journal, *number)));
         self.shared.meta.resume_commits(unfinished);
     }
-    fn set_holders(&self, holders: Arc<dyn Holders>) {
+    fn set_listener(&self, listener: Arc<dyn SessionListener>) {
         let shared = Arc::downgrade(&self.shared);
-        self.shared.meta.set_holders(Arc::new(Listener { holders, shared }));
+        self.shared.meta.set_listener(Arc::new(Listener { listener, shared }));
     }
     fn on_loss(&self, forget: Forget) {
         let _ = self.shared.forget.set(forget); // only the first one counts
     }
 }
 
-/// Passes questions and events of the cluster on to the file system, but for those about delegations.
+/// Passes queries and events of the cluster on to the file system, except those about delegations.
 struct Listener {
-    holders: Arc<dyn Holders>,
+    listener: Arc<dyn SessionListener>,
     /// Weak: the metadata client has this, and the delegations have the metadata client.
     shared: Weak<Shared>,
 }
 
-impl Holders for Listener {
+impl SessionListener for Listener {
     fn holds(&self, ino: Ino) -> bool {
-        self.holders.holds(ino)
+        self.listener.holds(ino)
     }
     fn open_files(&self, after: u64) -> Result<Vec<Ino>, u64> {
-        self.holders.open_files(after)
+        self.listener.open_files(after)
     }
     fn closed(&self) -> Vec<Ino> {
         match self.shared.upgrade() {
-            Some(shared) => shared.opened.closed(&*self.holders),
-            None => self.holders.closed(),
+            Some(shared) => shared.opened.closed(&*self.listener),
+            None => self.listener.closed(),
         }
     }
     fn released(&self, inos: &[Ino]) {
-        self.holders.released(inos);
+        self.listener.released(inos);
     }
     fn broken(&self, addr: &str) {
-        self.holders.broken(addr);
+        self.listener.broken(addr);
     }
     fn locks_freed(&self, turns: &[LockTurn]) {
-        self.holders.locks_freed(turns);
+        self.listener.locks_freed(turns);
     }
-    fn called_back(&self, asked: &CallBack) {
+    fn recalled(&self, asked: &Recall) {
         if let Some(shared) = self.shared.upgrade() {
-            shared.called_back(asked);
+            shared.recalled(asked);
         }
     }
 }

@@ -1,12 +1,12 @@
-//! Which inodes and names a change is about, as far as its words and its answer say.
+//! Which inodes and names a change is about, as far as its arguments and its reply show.
 
 use fusefs_types::{
     Attr, Hlc, Ino, Name,
     ops::{Write, WriteBehind, WriteEffect, WriteReply},
 };
 
-/// Whether a client may answer it alone.
-pub(super) fn may_be_answered(write: &Write) -> bool {
+/// Whether a client may acknowledge the change locally.
+pub(super) fn may_be_written_behind(write: &Write) -> bool {
     write.write_behind() == WriteBehind::Used
 }
 
@@ -52,7 +52,7 @@ pub(super) fn time_shown(write: &Write) -> Hlc {
     write.effect().time_shown()
 }
 
-/// Attributes of the directory in which it has changed a name, as far as its answer has them.
+/// Attributes of the directory in which it has changed a name, as far as its reply has them.
 pub(super) fn directory_after(reply: &WriteReply) -> Option<&Attr> {
     match reply {
         WriteReply::Created { parent, .. }

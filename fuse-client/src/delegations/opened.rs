@@ -1,10 +1,10 @@
-//! Files that this mount has opened without a question. A leader must know them before it hears of their removal, or it
+//! Files that this mount has opened without an RPC. A leader must know them before it learns of their removal, or it
 //! frees a file that is open. So they go with the next batch.
 //!
-//! A last close is told in another call, once a second. It must not arrive before the open: then the leader would take
-//! the file for open for ever, and ask this mount about each removed one.
+//! A last close is reported in another call, once a second. It must not arrive before the open: then the leader would
+//! consider the file open for ever, and query this mount about each removed one.
 
-use fusefs_meta_client::Holders;
+use fusefs_meta_client::SessionListener;
 use fusefs_types::{Ino, PartitionId, limits};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,9 +15,9 @@ pub(super) struct OpenedFiles(Mutex<Opened>);
 
 #[derive(Default)]
 struct Opened {
-    /// Not told yet.
+    /// Not reported yet.
     new: BTreeMap<PartitionId, BTreeSet<Ino>>,
-    /// Being told.
+    /// Being reported.
     sent: BTreeSet<Ino>,
     /// Closed since.
     closed: BTreeSet<Ino>,
@@ -31,7 +31,7 @@ impl OpenedFiles {
         s.new.entry(partition).or_default().insert(ino);
     }
 
-    /// The partition is about to be asked to open a file: an earlier close must not be told behind that.
+    /// An open of a file is about to be sent to the partition. An earlier close must not be reported after that.
     pub(super) fn asked(&self, ino: Ino) {
         self.0.lock().closed.remove(&ino);
     }
@@ -40,7 +40,7 @@ impl OpenedFiles {
     pub(super) fn take(&self, partition: PartitionId) -> (Vec<Ino>, bool) {
         let mut s = self.0.lock();
         let Some(new) = s.new.get_mut(&partition) else { return (Vec::new(), false) };
-        let too_many = new.iter().nth(limits::ANSWERED_OPENED_MAX).copied();
+        let too_many = new.iter().nth(limits::WRITE_BEHIND_OPENED_MAX).copied();
         let rest = too_many.map(|ino| new.split_off(&ino)).unwrap_or_default();
         let taken: Vec<Ino> = std::mem::replace(new, rest).into_iter().collect();
         s.sent.extend(&taken);
@@ -53,11 +53,11 @@ impl OpenedFiles {
         files.iter().for_each(|ino| _ = s.sent.remove(ino));
     }
 
-    /// Last closes that may be told now. `holders` is asked while no file can be opened here: so none that is open
-    /// again gets lost.
-    pub(super) fn closed(&self, holders: &dyn Holders) -> Vec<Ino> {
+    /// Last closes that may be reported now. `listener` is queried while no file can be opened here, so none that is
+    /// open again gets lost.
+    pub(super) fn closed(&self, listener: &dyn SessionListener) -> Vec<Ino> {
         let mut s = self.0.lock();
-        let mut all = holders.closed();
+        let mut all = listener.closed();
         all.extend(std::mem::take(&mut s.closed));
         all.retain(|ino| {
             s.new.values_mut().for_each(|new| _ = new.remove(ino));
@@ -79,7 +79,7 @@ mod tests {
 
     struct Closed(Vec<Ino>);
 
-    impl Holders for Closed {
+    impl SessionListener for Closed {
         fn holds(&self, _ino: Ino) -> bool {
             false
         }
@@ -125,10 +125,10 @@ mod tests {
     #[test]
     fn a_batch_names_no_more_files_than_it_may() {
         let opened = OpenedFiles::default();
-        let all = limits::ANSWERED_OPENED_MAX as u64 + 5;
+        let all = limits::WRITE_BEHIND_OPENED_MAX as u64 + 5;
         (0..all).for_each(|ino| opened.add(P, Ino(ino)));
         let (first, more) = opened.take(P);
-        assert_eq!((first.len(), more), (limits::ANSWERED_OPENED_MAX, true));
+        assert_eq!((first.len(), more), (limits::WRITE_BEHIND_OPENED_MAX, true));
         assert_eq!(opened.take(P), ((all - 5..all).map(Ino).collect(), false));
         assert_eq!(opened.take(PartitionId(2)), (vec![], false));
     }

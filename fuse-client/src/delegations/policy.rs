@@ -1,18 +1,18 @@
-//! When this mount asks for a directory, and when it returns one. Pure: time comes in as milliseconds since the mount
-//! began.
+//! When this mount requests a directory, and when it returns one. The module is pure: time comes in as milliseconds
+//! since the mount began.
 //!
-//! - It asks only during a burst of changes, and returns everything when the burst is over ([`DelegationPace`]).
-//! - A directory that the mount has made is asked for when the first name comes: then the grant proves that there never
+//! - It requests only during a burst of changes, and returns everything when the burst is over ([`DelegationPace`]).
+//! - A directory that the mount has made is requested when the first name comes: then the grant proves that there never
 //!   was another one, and nothing has to be listed.
-//! - One that has names is asked for with the second change within a second, or with the first one if the mount has
-//!   just changed the directory above, as `rm -r` does. Not if other mounts change it, too: then its version grows by
-//!   more than the mount's own changes.
-//! - To list a directory costs requests. So the mount reads no more pages than it has made changes in a row. If there
-//!   are more, or it has to return the directory before it has answered much there, the next row must be longer.
-//! - With the second directory that it has to ask for only to remove it, it asks for the empty ones beside it, too.
+//! - One that has names is requested with the second change within a second, or with the first one if the mount has
+//!   just changed the directory above, as `rm -r` does. It is not requested if other mounts change it, too: then its
+//!   version grows by more than the mount's own changes.
+//! - Listing a directory costs RPCs. So the mount reads no more pages than it has made changes in a row. If there are
+//!   more, or it has to return the directory after few write-behind operations, the next row must be longer.
+//! - With the second directory that it has to request only to remove it, it requests the empty ones beside it, too.
 //! - It returns what has been idle for a minute, and the idlest directories when they take too much memory.
-//! - After a call back others work there, too. So neither that directory nor what is made beside or below it is asked
-//!   for during a pause, which grows each time.
+//! - After a recall others work there, too. So neither that directory nor what is made beside or below it is requested
+//!   during a pause, which grows each time.
 
 use super::{burst::BurstMeter, names};
 use fusefs_types::{
@@ -22,7 +22,7 @@ use fusefs_types::{
 use lru::LruCache;
 use std::{collections::BTreeMap, num::NonZeroUsize};
 
-/// First pause after a call back. A directory that other mounts change, or that was refused, has the same.
+/// First pause after a recall. A directory that other mounts change, or that was refused, has the same.
 const PAUSE_MS: u64 = 10_000;
 /// Longest one.
 const PAUSE_MS_MAX: u64 = 320_000;
@@ -38,8 +38,8 @@ const ROW_GROWTH: u32 = 4;
 const ROW_MAX: u32 = 4096;
 /// A directory that did not fit into memory is read again after one change for so many of the names that were read.
 const NAMES_PER_CHANGE: usize = 16;
-/// It was not in vain if the mount has answered so many changes for each one in the row.
-const ANSWERED_MIN: u32 = 4;
+/// A delegation was not in vain if the mount has made so many write-behind changes for each one in the row.
+const WRITE_BEHIND_MIN: u32 = 4;
 /// Directories that this mount has made or changed, and remembers.
 const KNOWN_MAX: usize = 4096;
 /// Directories that it has listed, and whose parents it remembers.
@@ -60,14 +60,14 @@ impl Default for DelegationPace {
     }
 }
 
-/// Not before a call back is over.
+/// The pause in requests that follows a recall.
 #[derive(Clone, Copy, Debug, Default)]
-struct CallBackPause {
+struct RecallPause {
     until_ms: u64,
     length_ms: u64,
 }
 
-impl CallBackPause {
+impl RecallPause {
     /// Another session wanted a directory. A walk over a tree asks for many at once, which counts as one time.
     fn extend(&mut self, now_ms: u64) {
         if now_ms < self.until_ms {
@@ -113,11 +113,11 @@ struct KnownDir {
     depth: Option<u8>,
     /// This mount has made it, it surely has no name, and no other mount has had the time to make one.
     is_new: bool,
-    pause: CallBackPause,
+    pause: RecallPause,
     row: ChangeRow,
     /// Version behind this mount's last change, 0 = not known.
     version: u64,
-    /// Not asked for before this time, for another reason than a call back.
+    /// It is not requested before this time, for another reason than a recall.
     not_before_ms: u64,
 }
 
@@ -136,7 +136,7 @@ impl KnownDir {
 
 /// See the module.
 pub(super) struct Policy {
-    /// False: this mount has only to bring to an end what an earlier client process has answered.
+    /// False: this mount only has to complete the write-behind operations of an earlier client process.
     asks: bool,
     /// Changes in all directories.
     pub(super) burst: BurstMeter,
@@ -166,7 +166,7 @@ impl Policy {
         }
     }
 
-    /// From now on this mount asks for nothing: the journal has failed, or a partition does not take what was answered.
+    /// Stops all further requests: the journal has failed, or a partition refuses write-behind operations.
     pub(super) fn stop(&mut self) {
         self.asks = false;
     }
@@ -204,8 +204,8 @@ impl Policy {
 
     /// Directories that are worth asking for before this change.
     pub(super) fn wants(&self, write: &Write, partition: PartitionId, now_ms: u64) -> Vec<Ino> {
-        let can_be_answered = matches!(write, Write::Create(_) | Write::Unlink(_) | Write::Rename(_));
-        if !can_be_answered || !self.may_ask(partition, now_ms) {
+        let can_be_written_behind = matches!(write, Write::Create(_) | Write::Unlink(_) | Write::Rename(_));
+        if !can_be_written_behind || !self.may_ask(partition, now_ms) {
             return Vec::new();
         }
         let mut dirs = names::directories(write);
@@ -219,7 +219,7 @@ impl Policy {
 
     fn is_worth_it(&self, ino: Ino, write: &Write, now_ms: u64) -> bool {
         let Some(dir) = self.known.peek(&ino).filter(|dir| !dir.waits(now_ms)) else { return false };
-        // A directory near the root may go to another partition, which no client can answer.
+        // A directory near the root may go to another partition, which no client can acknowledge locally.
         let makes_dir = matches!(write, Write::Create(x) if x.node == NewNode::Directory);
         if makes_dir && self.depth(ino).is_some_and(|depth| depth < limits::SPILL_DEPTH_MAX) {
             return false;
@@ -257,11 +257,11 @@ impl Policy {
     }
 
     /// This mount returns a directory because only the partition can make a change there, or because there are too many
-    /// names. `answered`: changes that it has answered in the directory.
-    pub(super) fn returned(&mut self, dir: Ino, answered: u32) {
+    /// names. `write_behind`: changes that it has acknowledged locally in the directory.
+    pub(super) fn returned(&mut self, dir: Ino, write_behind: u32) {
         let row = &mut self.dir(dir).row;
         row.length = 0; // the next row is another one
-        if answered < row.needed.saturating_mul(ANSWERED_MIN) {
+        if write_behind < row.needed.saturating_mul(WRITE_BEHIND_MIN) {
             row.needed = row.needed.saturating_mul(ROW_GROWTH).min(ROW_MAX);
         }
     }
@@ -281,7 +281,7 @@ impl Policy {
         }
     }
 
-    /// It has made the change. `after`: attributes of one of the directories, if the answer had any.
+    /// The change is made. `after`: attributes of one of the directories, if the reply had any.
     pub(super) fn changed(&mut self, dirs: &[Ino], after: Option<&Attr>, now_ms: u64) {
         for ino in dirs {
             if let Some(dir) = self.known.peek_mut(ino) {
@@ -312,7 +312,7 @@ impl Policy {
     }
 
     /// Others want a directory.
-    pub(super) fn called_back(&mut self, dir: Ino, now_ms: u64) {
+    pub(super) fn recalled(&mut self, dir: Ino, now_ms: u64) {
         let known = self.dir(dir);
         known.pause.extend(now_ms);
         let parent = known.place.as_ref().map(|(parent, _)| *parent);
@@ -403,7 +403,7 @@ mod tests {
 
     fn given(ino: u64, version: u64) -> Delegated {
         let numbers = Vec::new();
-        Delegated { attr: attr(ino, version), depth: 3, delegation: 1, mark: 0, level: 7, numbers }
+        Delegated { attr: attr(ino, version), depth: 3, delegation: 1, watermark: 0, level: 7, numbers }
     }
 
     /// The mount removes a name. Returns whether it asks for the directory before that.
@@ -497,7 +497,7 @@ mod tests {
             policy.made(Ino(ino), Ino(10), &name("sub"), true);
             assert!(asked(&policy, ino, now_ms));
             let begun = now_ms;
-            (0..5).for_each(|_| policy.called_back(Ino(ino), now_ms));
+            (0..5).for_each(|_| policy.recalled(Ino(ino), now_ms));
             ino += 1;
             policy.made(Ino(ino), Ino(10), &name("beside"), true);
             while !asked(&policy, ino, now_ms) {
@@ -507,7 +507,7 @@ mod tests {
         }
         assert_eq!(pauses, [10, 20, 40, 80, 160, 320, 320, 320]);
         now_ms += PAUSE_MS_MAX;
-        policy.called_back(Ino(ino), now_ms);
+        policy.recalled(Ino(ino), now_ms);
         ino += 1;
         policy.made(Ino(ino), Ino(10), &name("later"), true);
         assert!(!asked(&policy, ino, now_ms + 9_999) && asked(&policy, ino, now_ms + 10_000), "peace is forgotten");

@@ -1,13 +1,13 @@
-//! What the journal has of answered operations, and for how long: until the partition has applied an operation, and
-//! nothing can ask for its answer again. Only this file knows what a record looks like.
+//! The journal's records of write-behind operations. A record is kept until the partition has applied the operation,
+//! and nothing can ask for its reply again. Only this file knows what a record looks like.
 
 use bytes::Bytes;
 use fusefs_proto::convert::journaled;
 use fusefs_types::{
     FsResult, Hlc, Ino, PartitionId,
-    answered::{AnsweredBody, AnsweredOp, JournaledAnswer, LOSS_REPORTED},
     ids::{OpId, Origin},
     ops::WriteReply,
+    write_behind::{JournaledOperation, LOSS_REPORTED, WriteBehindBody, WriteBehindOp},
 };
 use std::collections::{HashMap, HashSet};
 
@@ -19,15 +19,15 @@ pub(super) fn request_of(op: OpId) -> RequestKey {
     (op.origin, op.number)
 }
 
-/// An answered operation of an earlier client process.
-pub(super) struct EarlierAnswer {
+/// A write-behind operation of an earlier client process.
+pub(super) struct EarlierOperation {
     /// Number of its record.
     pub record: u64,
     pub partition: PartitionId,
     pub delegation: u64,
-    pub place: u64,
+    pub sequence: u64,
     pub id: OpId,
-    pub op: AnsweredOp,
+    pub op: WriteBehindOp,
     pub reply: Option<WriteReply>,
     /// Length of the record.
     pub bytes: usize,
@@ -35,19 +35,19 @@ pub(super) struct EarlierAnswer {
 
 /// Payload of the record of an operation: it has all that the next client process needs.
 pub(super) fn encode(
-    (partition, delegation, place): (PartitionId, u64, u64),
+    (partition, delegation, sequence): (PartitionId, u64, u64),
     op_id: OpId,
-    op: &AnsweredOp,
+    op: &WriteBehindOp,
     reply: &WriteReply,
 ) -> Vec<u8> {
     let (op, reply) = (op.clone(), Some(reply.clone()));
-    journaled::encode(&JournaledAnswer { partition, delegation, place, op_id, op, reply })
+    journaled::encode(&JournaledOperation { partition, delegation, sequence, op_id, op, reply })
 }
 
 /// Inverse of [`encode`]. Errors: the record is damaged, or of a later version.
-pub(super) fn decode(record: u64, payload: &Bytes) -> FsResult<EarlierAnswer> {
-    let JournaledAnswer { partition, delegation, place, op_id: id, op, reply } = journaled::decode(payload)?;
-    Ok(EarlierAnswer { record, partition, delegation, place, id, op, reply, bytes: payload.len() })
+pub(super) fn decode(record: u64, payload: &Bytes) -> FsResult<EarlierOperation> {
+    let JournaledOperation { partition, delegation, sequence, op_id: id, op, reply } = journaled::decode(payload)?;
+    Ok(EarlierOperation { record, partition, delegation, sequence, id, op, reply, bytes: payload.len() })
 }
 
 /// The call that has failed because operations on its inode are lost. The numbers are stored.
@@ -61,23 +61,23 @@ pub(super) enum LossReport {
 
 /// Payload of the record which says that a loss was reported: see [`LOSS_REPORTED`].
 pub(super) fn encode_report(ino: Ino, report: LossReport) -> Vec<u8> {
-    let (print, body) = (report as u64, AnsweredBody::Return(ino));
-    let op = AnsweredOp { told: Hlc(0), makes: Ino(0), print, found: Vec::new(), body };
+    let (print, body) = (report as u64, WriteBehindBody::Return(ino));
+    let op = WriteBehindOp { told: Hlc(0), makes: Ino(0), print, found: Vec::new(), body };
     let (partition, op_id) = (PartitionId(0), OpId::default());
-    journaled::encode(&JournaledAnswer { partition, delegation: 0, place: LOSS_REPORTED, op_id, op, reply: None })
+    journaled::encode(&JournaledOperation { partition, delegation: 0, sequence: LOSS_REPORTED, op_id, op, reply: None })
 }
 
 /// Inverse of [`encode_report`]. None: it is another record.
 pub(super) fn decode_report(payload: &Bytes) -> Option<(Ino, LossReport)> {
-    let op = journaled::decode(payload).ok().filter(|answer| answer.place == LOSS_REPORTED)?.op;
+    let op = journaled::decode(payload).ok().filter(|reply| reply.sequence == LOSS_REPORTED)?.op;
     let report = [LossReport::Sync, LossReport::Change].into_iter().find(|report| *report as u64 == op.print)?;
-    if let AnsweredBody::Return(ino) = op.body { Some((ino, report)) } else { None }
+    if let WriteBehindBody::Return(ino) = op.body { Some((ino, report)) } else { None }
 }
 
 /// Records that are still needed.
 #[derive(Default)]
 pub(super) struct NeededRecords {
-    /// Of requests whose answers have not arrived yet, as far as known.
+    /// Records of requests whose replies have not arrived yet, as far as known.
     unheard: HashMap<RequestKey, Vec<u64>>,
     /// Those that only one of the two reasons still keeps.
     half: HashSet<u64>,
@@ -94,7 +94,8 @@ impl NeededRecords {
         records.iter().copied().filter(|record| self.is_second(*record)).collect()
     }
 
-    /// The answer of this request has arrived, or nothing can ask for it again. Returns the same.
+    /// The reply to this request has arrived, or nothing can ask for it again. Returns the records that are not needed
+    /// any more.
     pub(super) fn acknowledged(&mut self, request: RequestKey) -> Vec<u64> {
         let records = self.unheard.remove(&request).unwrap_or_default();
         self.applied(&records)

@@ -1,4 +1,4 @@
-//! The task of a partition: sends what this mount has answered, says that the mount lives, and returns directories.
+//! The task of a partition: it sends write-behind operations, reports that the mount is alive, and returns directories.
 //!
 //! One batch is on its way. The next one leaves when a call waits for it, when it is full, or after 20 ms. To send a
 //! batch again is harmless, because the partition counts the operations.
@@ -10,9 +10,9 @@ use super::{
 use fusefs_data_path::Deadline;
 use fusefs_types::{
     FsError, Ino, PartitionId,
-    answered::{AnsweredBody, DelegationEnd},
     problems::OPERATIONS_WAIT,
-    stream::CallBack,
+    stream::Recall,
+    write_behind::{DelegationEnd, WriteBehindBody},
 };
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -20,21 +20,18 @@ use std::{
 };
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-/// Pause after an answer that helps neither of the two sides.
+/// Pause after a reply that helps neither of the two sides.
 const AGAIN: Duration = Duration::from_secs(1);
-/// What a partition has refused for so long it will not take: fsync must end, and people must hear of it.
+/// A partition will not take what it has refused for so long: fsync must end, and users must learn of it.
 const REFUSED_MAX: Duration = Duration::from_secs(30);
 /// An operation that a transaction is in the way of for so long is a fault of the mount.
 const STUCK_MS: u64 = 5_000;
 /// Pause of the task while it does not get its turn.
 const STALL_LOOK_MS: u64 = 10;
-/// Questions for directories that wait for one task, at most. Their leader repeats them.
+/// Queries for directories that wait for one task, at most. Their leader repeats them.
 const ASKED_MAX: usize = 1024;
 /// Key of the fault: operations that applications were told are lost. The subject is the partition.
 const OPERATIONS_LOST: &str = "operations-lost";
-/// Key of the fault: late operations got conflict names or were left out. The subject is the partition.
-/// It is reported until the client process ends.
-const CONFLICTS: &str = "conflicts";
 
 impl Shared {
     /// The task.
@@ -63,14 +60,14 @@ impl Shared {
         let asked = if turn.is_some() { std::mem::take(&mut *slot.asked.lock()) } else { Vec::new() };
         let now = self.now();
         for dir in asked.iter().flat_map(|asked| &asked.dirs) {
-            self.policy.lock().called_back(*dir, now.ms);
+            self.policy.lock().recalled(*dir, now.ms);
         }
         let memory: u64 = self.all().iter().map(|slot| slot.memory.load(Ordering::Relaxed)).sum();
         let others = self.all();
         let waits = |order| others.iter().any(|o| o.partition != slot.partition && o.makes_before(order));
         slot.at_once(|state| {
             if turn.is_some() {
-                asked.iter().for_each(|asked| state.called_back(asked, now, || self.next_order()));
+                asked.iter().for_each(|asked| state.recalled(asked, now, || self.next_order()));
                 if slot.in_doubt.swap(false, Ordering::AcqRel) {
                     state.end();
                 }
@@ -90,7 +87,7 @@ impl Shared {
                     batch.ends &= turn.is_some();
                     let (opened, more) = self.opened.take(slot.partition);
                     if more {
-                        // The leader must know all open files before it hears of a removal or a return.
+                        // The leader must know all open files before it receives a removal or a return.
                         batch.ops.clear();
                         batch.ends = false;
                     }
@@ -102,24 +99,24 @@ impl Shared {
         })
     }
 
-    /// Sends a batch until there is an answer. If the partition goes on refusing it, the delegation ends without it:
-    /// then no late copy of the batch can count, and what is not applied is surely lost.
+    /// Sends a batch until there is a reply. If the partition goes on refusing it, the delegation ends without it: then
+    /// no late copy of the batch can count, and what is not applied is surely lost.
     async fn deliver(&self, slot: &Slot, mut sent: SentBatch) {
         let (mut refused, mut gives_up): (Option<Deadline>, bool) = (None, false);
         let outcome = loop {
-            sent.at = self.now(); // an answer shows that the leader has heard of this mount since then
-            let sending = self.meta.send_answered(slot.partition, &sent.batch, &sent.opened);
+            sent.at = self.now(); // a reply shows that the leader has had contact with this mount since then
+            let sending = self.meta.send_write_behind(slot.partition, &sent.batch, &sent.opened);
             let error = match refused.as_ref().unwrap_or(&Deadline::never()).count(sending).await {
-                Ok(answer) => {
-                    if answer.has_left_out() || answer.over == Some(DelegationEnd::Refused) {
-                        // Before the answer lets their removals go.
+                Ok(reply) => {
+                    if reply.over == Some(DelegationEnd::Refused) {
+                        // This comes before the reply releases their removals.
                         let order = slot.oldest_maker.load(Ordering::Acquire);
                         for other in self.all().iter().filter(|other| other.partition != slot.partition) {
-                            other.at_once(|state| state.spare_after(order));
+                            other.at_once(|state| state.abandon_removals_after(order));
                         }
                     }
                     let now = self.now();
-                    break self.settled(slot, |state| state.answered(&sent, &answer, now));
+                    break self.settled(slot, |state| state.replied(&sent, &reply, now));
                 }
                 Err(error) => error,
             };
@@ -147,7 +144,7 @@ impl Shared {
         self.conclude(slot.partition, outcome);
     }
 
-    /// Changes the state by an answer. Notes what is lost before any call can see that nothing is pending any more, and
+    /// Applies a reply to the state. Notes what is lost before any call can see that nothing is pending any more, and
     /// when earlier client processes have nothing left.
     fn settled(&self, slot: &Slot, change: impl FnOnce(&mut DelegationState) -> Outcome) -> Outcome {
         let (outcome, recovered) = slot.at_once(|state| {
@@ -164,16 +161,12 @@ impl Shared {
     }
 
     fn conclude(&self, partition: PartitionId, outcome: Outcome) {
-        let Outcome { applied, lost, differs, conflicts, merged, tight, closed, stuck_ms } = outcome;
+        let Outcome { applied, lost, differs, tight, closed, stuck_ms } = outcome;
         let done = self.needed.lock().applied(&applied);
         self.release_records(&done);
         if !differs.is_empty() {
             tracing::error!(%partition, "the partition has other results than this client has told applications");
             self.forget(&differs);
-        }
-        if conflicts > 0 {
-            self.report_conflicts(partition, conflicts);
-            self.forget(&merged);
         }
         if !lost.is_empty() {
             self.lose(partition, &lost);
@@ -197,8 +190,8 @@ impl Shared {
     /// this session has begun two more delegations. So this process begins none.
     fn lose(&self, partition: PartitionId, ops: &[PendingOp]) {
         let first = ops.first().map(|op| match &op.op.body {
-            AnsweredBody::Write(write) => format!("{} at inode {}", write.name(), write.route().ino),
-            AnsweredBody::Return(dir) => format!("return of {dir}"),
+            WriteBehindBody::Write(write) => format!("{} at inode {}", write.name(), write.route().ino),
+            WriteBehindBody::Return(dir) => format!("return of {dir}"),
         });
         let (count, first) = (ops.len(), first.unwrap_or_default());
         tracing::error!(%partition, count, %first, "changes that were answered are lost; the journal keeps them");
@@ -214,15 +207,6 @@ impl Shared {
         self.forget(&touched);
     }
 
-    fn report_conflicts(&self, partition: PartitionId, count: u32) {
-        tracing::warn!(%partition, count, "late changes of this mount conflict with those of others");
-        if let Some(problems) = &self.problems {
-            let text = "changes from before a long pause met those of other mounts, which were kept; this mount's \
-                        versions are named *.conflict-NUMBER";
-            problems.set(CONFLICTS, format!("partition {partition}"), text.to_owned());
-        }
-    }
-
     fn forget(&self, inos: &[Ino]) {
         if let Some(forget) = self.forget.get() {
             forget(inos);
@@ -230,7 +214,7 @@ impl Shared {
     }
 
     /// Other sessions wait for directories of this one. Never waits.
-    pub(super) fn called_back(self: &Arc<Self>, asked: &CallBack) {
+    pub(super) fn recalled(self: &Arc<Self>, asked: &Recall) {
         let slot = self.slot(asked.group);
         {
             let mut all = slot.asked.lock();

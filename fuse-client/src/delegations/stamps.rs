@@ -1,5 +1,5 @@
-//! Stamps of answered operations. The partition takes them over, so they must not be ahead of its leader's clock: they
-//! are its last known stamp and the time since then.
+//! Stamps of write-behind operations. The partition adopts them, so they must not be ahead of its leader's clock: they
+//! are its last known stamp plus the time since then.
 
 use fusefs_types::{Hlc, limits::CLOCK_SKEW_MAX_NS};
 
@@ -7,22 +7,22 @@ use fusefs_types::{Hlc, limits::CLOCK_SKEW_MAX_NS};
 /// [`CLOCK_SKEW_MAX_NS`].
 const AHEAD_MAX_NS: u64 = CLOCK_SKEW_MAX_NS / 2;
 
-/// This clock is behind by the time that the partition's last answer took. What is further ahead has a wrong clock.
+/// This clock is behind by the time that the partition's last reply took. What is further ahead has a wrong clock.
 const BEHIND_MAX_NS: u64 = 20_000_000;
-/// After so long without a word of the partition the two clocks may differ too much.
+/// After so long without a message from the partition the two clocks may differ too much.
 const HEARD_NS_MAX: u64 = 60_000_000_000;
 
 /// Times are CLOCK_BOOTTIME nanoseconds.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct AnswerClock {
+pub(super) struct WriteBehindClock {
     /// A stamp of the partition, and when it arrived.
     heard: Hlc,
     heard_ns: u64,
-    /// Stamp of the last answered operation.
+    /// Stamp of the last write-behind operation.
     last: Hlc,
 }
 
-impl AnswerClock {
+impl WriteBehindClock {
     fn at(&self, now_ns: u64) -> u64 {
         self.heard.0.saturating_add(now_ns.saturating_sub(self.heard_ns))
     }
@@ -39,7 +39,7 @@ impl AnswerClock {
         }
     }
 
-    /// An answer of the partition had this stamp, which may be old.
+    /// A reply of the partition had this stamp, which may be old.
     pub(super) fn seen(&mut self, stamp: Hlc, now_ns: u64) {
         if stamp.0 > self.at(now_ns) {
             self.heard(stamp, now_ns);
@@ -73,7 +73,7 @@ mod tests {
     /// Checks: PROTOCOL 62.
     #[test]
     fn stamps_follow_the_partition_and_never_go_back() {
-        let (mut clock, second) = (AnswerClock::default(), 1_000_000_000);
+        let (mut clock, second) = (WriteBehindClock::default(), 1_000_000_000);
         clock.seen(Hlc(100 * second), 5 * second);
         clock.seen(Hlc(90 * second), 5 * second);
         assert_eq!(clock.next(Hlc(0), 7 * second), Hlc(102 * second));
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn a_stamp_follows_the_time_of_a_write_unless_this_machine_has_a_wrong_clock() {
-        let mut clock = AnswerClock::default();
+        let mut clock = WriteBehindClock::default();
         assert!(clock.is_unsure(0));
         clock.heard(Hlc(1_000), 0);
         assert!(!clock.is_unsure(HEARD_NS_MAX) && clock.is_unsure(HEARD_NS_MAX + 1));

@@ -1,22 +1,22 @@
-//! What earlier client processes of this mount have answered by themselves, and what the kernel and the journal ask
-//! again.
+//! The write-behind operations of earlier client processes of this mount, and the requests that the kernel and the
+//! journal repeat.
 //!
-//! The partitions hear of all of it before this process does anything else there: until then changes, commits, locks
-//! and questions wait. An operation that comes again gets the answer that it had, whether the kernel has heard it or
-//! not. All others that come again go to their partitions, which may have executed them.
+//! The partitions receive all of these operations before this process does anything else there: until then changes,
+//! commits, locks and queries wait. One that is repeated gets the reply that it had, whether the kernel has received it
+//! or not. All other repeated operations go to their partitions, which may have executed them.
 
 use super::{
     delegation::PendingOp,
-    records::{EarlierAnswer, RequestKey, decode, request_of},
+    records::{EarlierOperation, RequestKey, decode, request_of},
 };
 use crate::meta::Meta;
 use bytes::Bytes;
-use fusefs_data_path::AnswerRecords;
+use fusefs_data_path::WriteBehindRecords;
 use fusefs_types::{
     FsError, FsResult, PartitionId,
-    answered::{AnsweredBody, LOSS_REPORTED},
     ids::OpId,
     ops::{Read, ReadReply, WriteReply},
+    write_behind::{LOSS_REPORTED, WriteBehindBody},
 };
 use parking_lot::Mutex;
 use std::{
@@ -33,17 +33,17 @@ pub(super) fn sort(found: &[(u64, Bytes)]) -> (BTreeMap<PartitionId, EarlierDele
     let mut sorted: BTreeMap<PartitionId, BTreeMap<(u64, u64), PendingOp>> = BTreeMap::new();
     let mut replies = HashMap::new();
     for (record, payload) in found {
-        let answer = match decode(*record, payload) {
-            Ok(answer) if answer.place == LOSS_REPORTED => continue,
-            Ok(answer) => answer,
+        let earlier = match decode(*record, payload) {
+            Ok(earlier) if earlier.sequence == LOSS_REPORTED => continue,
+            Ok(earlier) => earlier,
             Err(error) => {
                 tracing::error!(record, %error, "an answered operation in the journal cannot be read");
                 continue;
             }
         };
-        replies.extend(answer.reply.clone().map(|reply| (answer.id, Ok(reply))));
-        let (partition, place) = (answer.partition, (answer.delegation, answer.place));
-        sorted.entry(partition).or_default().insert(place, pending(answer));
+        replies.extend(earlier.reply.clone().map(|reply| (earlier.id, Ok(reply))));
+        let (partition, sequence) = (earlier.partition, (earlier.delegation, earlier.sequence));
+        sorted.entry(partition).or_default().insert(sequence, pending(earlier));
     }
     let by_delegation = |ops: BTreeMap<(u64, u64), PendingOp>| {
         let mut all = EarlierDelegations::new();
@@ -59,16 +59,16 @@ pub(super) fn sort(found: &[(u64, Bytes)]) -> (BTreeMap<PartitionId, EarlierDele
     (sorted, EarlierRequests::new(replies))
 }
 
-/// For a journal whose session has ended, so that no partition takes its answered operations or knows their marks any
-/// more: how many of them the volume may lack.
-pub async fn unproven(meta: &dyn Meta, mut records: AnswerRecords) -> usize {
+/// Counts the write-behind operations of a journal that the volume may lack. The journal's session has ended, so no
+/// partition takes them or knows their watermarks any more.
+pub async fn unproven(meta: &dyn Meta, mut records: WriteBehindRecords) -> usize {
     let (unreadable, ops) = unproven_operations(meta, &records.recovered()).await;
     unreadable + ops.len()
 }
 
-/// The number of records that cannot be read, and the operations that the volume may lack, in the order of their
-/// answers. A partition applies them in order. So it has all up to the last one that has left a trace: the inode that
-/// it has made, or its time as the version of one. A few RPCs for each behind that.
+/// The number of records that cannot be read, and the operations that the volume may lack, in the order in which they
+/// were acknowledged. A partition applies them in order. So it has all up to the last one that has left a trace: the
+/// inode that it has made, or its time as the version of one. Each one after that costs a few RPCs.
 pub(super) async fn unproven_operations(meta: &dyn Meta, found: &[(u64, Bytes)]) -> (usize, Vec<PendingOp>) {
     let delegations: Vec<VecDeque<PendingOp>> = sort(found).0.into_values().flatten().map(|(_, ops)| ops).collect();
     let mut lacking = Vec::new();
@@ -94,15 +94,15 @@ async fn has_left_trace(meta: &dyn Meta, pending: &PendingOp) -> bool {
     false
 }
 
-fn pending(answer: EarlierAnswer) -> PendingOp {
-    let EarlierAnswer { record, place, id, op, bytes, .. } = answer;
-    let touched = match (&op.body, &answer.reply) {
-        (AnsweredBody::Write(write), Some(reply)) => super::names::touched(write, reply),
-        (AnsweredBody::Write(write), None) => super::names::directories(write),
-        (AnsweredBody::Return(dir), _) => vec![*dir],
+fn pending(earlier: EarlierOperation) -> PendingOp {
+    let EarlierOperation { record, sequence, id, op, bytes, .. } = earlier;
+    let touched = match (&op.body, &earlier.reply) {
+        (WriteBehindBody::Write(write), Some(reply)) => super::names::touched(write, reply),
+        (WriteBehindBody::Write(write), None) => super::names::directories(write),
+        (WriteBehindBody::Return(dir), _) => vec![*dir],
     };
-    // Records of all partitions are numbered in the order of the answers.
-    PendingOp { place, op, record: Some((id, record)), bytes, since_ms: 0, order: record, touched }
+    // Records of all partitions are numbered in the order of acknowledgement.
+    PendingOp { sequence, op, record: Some((id, record)), bytes, since_ms: 0, order: record, touched }
 }
 
 /// Requests of earlier client processes that may come again.
@@ -113,7 +113,7 @@ pub(super) struct EarlierRequests {
 }
 
 struct ComingAgain {
-    /// Answers in the journal. An error: the partition has not taken the operation.
+    /// Replies in the journal. An error means that the partition has not taken the operation.
     replies: HashMap<OpId, FsResult<WriteReply>>,
     /// Requests that have come again, or surely will.
     again: HashSet<RequestKey>,
@@ -135,8 +135,8 @@ impl EarlierRequests {
         self.some.store(true, Ordering::Release);
     }
 
-    /// The answer that an operation had, if an earlier process has answered it by itself.
-    pub(super) fn answer(&self, id: OpId) -> Option<FsResult<WriteReply>> {
+    /// The reply that an operation had, if an earlier process has acknowledged it locally.
+    pub(super) fn reply(&self, id: OpId) -> Option<FsResult<WriteReply>> {
         if self.some() { self.state.lock().replies.get(&id).cloned() } else { None }
     }
 
@@ -157,7 +157,7 @@ impl EarlierRequests {
         }
     }
 
-    /// Nothing more will come again. Returns the requests whose answers are not needed any more.
+    /// Nothing more will be repeated. Returns the requests whose replies are not needed any more.
     pub(super) fn resumed(&self) -> Vec<RequestKey> {
         let mut s = self.state.lock();
         let ComingAgain { replies, again } = &mut *s;
@@ -166,7 +166,7 @@ impl EarlierRequests {
         all.into_iter().filter(|request| !again.contains(request)).collect()
     }
 
-    /// The answer of a request has arrived.
+    /// The reply to a request has arrived.
     pub(super) fn acknowledged(&self, request: RequestKey) {
         if self.some() {
             let mut s = self.state.lock();

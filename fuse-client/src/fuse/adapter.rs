@@ -1,12 +1,12 @@
 //! fuser's callbacks on the vfs: translation only.
 //!
 //! A callback builds one future that ends in the kernel's reply. It is polled once on the thread that read the request:
-//! answers from memory go out right there (a hand-over to another thread costs ten times the answer). What has to wait
+//! replies from memory go out right there (a switch to another thread costs ten times the reply). What has to wait
 //! moves to the runtime, and the reader reads on.
 
 use super::convert::{Root, bytes, errno, file_type, head, linux_flags, no_inode, set_time, xattr_mode};
 use super::flags;
-use crate::vfs::{Change, Lookup, OpenAnswer, Request, Vfs};
+use crate::vfs::{Change, Lookup, OpenReply, Request, Vfs};
 use bytes::Bytes;
 use fusefs_data_path::Deadline;
 use fusefs_types::panics::{Contained, contain};
@@ -44,7 +44,7 @@ impl Adapter {
         Adapter { vfs, runtime, root, io_timeout }
     }
 
-    /// Answers from memory on this thread, else in the runtime. `op` gets the vfs and the request's head; `reply`
+    /// Replies from memory on this thread, else in the runtime. `op` gets the vfs and the request's head; `reply`
     /// sends.
     fn run<T, F>(
         &self,
@@ -69,20 +69,20 @@ impl Adapter {
         match polled {
             Ok(std::task::Poll::Ready(())) => {}
             Ok(std::task::Poll::Pending) => drop(self.runtime.spawn(Contained(whole))),
-            // fuser answers EIO when the reply is dropped.
+            // fuser sends EIO when the reply is dropped.
             Err(_) => tracing::error!("a request's handler panicked"),
         }
     }
 }
 
-fn open_flags(o: &OpenAnswer) -> FopenFlags {
+fn open_flags(o: &OpenReply) -> FopenFlags {
     let mut f = FopenFlags::empty();
     f.set(FopenFlags::FOPEN_KEEP_CACHE, o.keep_cache);
     f.set(FopenFlags::FOPEN_DIRECT_IO, o.direct_io);
     f
 }
 
-/// Answers an operation without a value.
+/// Replies to an operation without a value.
 fn empty(reply: ReplyEmpty) -> impl FnOnce(FsResult<()>) + Send + 'static {
     move |r| match r {
         Ok(()) => reply.ok(),
@@ -90,15 +90,15 @@ fn empty(reply: ReplyEmpty) -> impl FnOnce(FsResult<()>) + Send + 'static {
     }
 }
 
-/// Answers a new or linked entry.
-fn entry(root: Root, reply: ReplyEntry) -> impl FnOnce(FsResult<crate::vfs::EntryAnswer>) + Send + 'static {
+/// Replies with a new or linked entry.
+fn entry(root: Root, reply: ReplyEntry) -> impl FnOnce(FsResult<crate::vfs::EntryReply>) + Send + 'static {
     move |r| match r {
         Ok(e) => reply.entry_with_ttls(&e.attr_ttl, &e.entry_ttl, &root.attr(&e.attr), GENERATION),
         Err(e) => reply.error(errno(e)),
     }
 }
 
-/// Answers getxattr and listxattr: `size` 0 asks for the size only.
+/// Replies to getxattr and listxattr: `size` 0 asks for the size only.
 fn xattr(size: u32, reply: ReplyXattr) -> impl FnOnce(FsResult<Bytes>) + Send + 'static {
     move |r| match r {
         Ok(v) if size == 0 => reply.size(v.len() as u32), // at most 64 KiB
@@ -350,7 +350,7 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        // No application waits for this answer.
+        // No application waits for this reply.
         let ino = self.root.ino(ino);
         let op = |vfs: Arc<Vfs>, rq: Arc<Request>| async move {
             vfs.release(&rq, ino, fh.0).await;

@@ -1,6 +1,6 @@
 //! Between the kernel's words and ours.
 
-use crate::vfs::{EntryAnswer, Request};
+use crate::vfs::{EntryReply, Request};
 use bytes::Bytes;
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Ino, Time,
@@ -54,12 +54,12 @@ impl Root {
         }
     }
     /// For replies with one validity for name and attributes.
-    pub(crate) fn entry(self, e: &EntryAnswer) -> (FileAttr, Duration) {
+    pub(crate) fn entry(self, e: &EntryReply) -> (FileAttr, Duration) {
         (self.attr(&e.attr), e.attr_ttl.min(e.entry_ttl))
     }
 }
 
-/// An answer without an inode: "no such name, remember that", or a directory entry that the kernel must not keep.
+/// A reply without an inode: "no such name, remember that", or a directory entry that the kernel must not keep.
 pub(super) fn no_inode(kind: FileKind) -> FileAttr {
     FileAttr {
         ino: INodeNo(0),

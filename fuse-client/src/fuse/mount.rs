@@ -39,10 +39,10 @@ fn mount_kernel(
         let _ = Unmounter::new(&point).detach(); // the first error is reported
         explain(&point, e)
     })?;
-    let answers = OwnAnswers::begin(&serving, &point);
+    let replies = LiveEndpoint::begin(&serving, &point);
     mounted(point, move || {
         let ended = serving.wait();
-        drop(answers);
+        drop(replies);
         ended
     })
 }
@@ -50,27 +50,27 @@ fn mount_kernel(
 /// What other commands ask this process about its mount. The directory with the socket has no other sockets, because
 /// the mount has no other processes.
 #[cfg(target_os = "linux")]
-struct OwnAnswers {
-    answers: Option<super::kernel::LiveAnswers>,
+struct LiveEndpoint {
+    replies: Option<super::kernel::LiveServer>,
     directory: PathBuf,
 }
 
 #[cfg(target_os = "linux")]
-impl OwnAnswers {
+impl LiveEndpoint {
     /// None: the mount works without them, too.
-    fn begin(serving: &super::kernel::Serving, point: &Path) -> Option<OwnAnswers> {
+    fn begin(serving: &super::kernel::Serving, point: &Path) -> Option<LiveEndpoint> {
         let begun = fusefs_mount_host::dirs::claim_alone(point).and_then(|directory| {
-            let answers = Some(serving.listen(serving.counter(0), &directory)?);
-            Ok(OwnAnswers { answers, directory })
+            let replies = Some(serving.listen(serving.counter(0), &directory)?);
+            Ok(LiveEndpoint { replies, directory })
         });
         begun.inspect_err(|error| tracing::debug!(%error, "`fusefs top` and `fusefs trace` cannot ask this mount")).ok()
     }
 }
 
 #[cfg(target_os = "linux")]
-impl Drop for OwnAnswers {
+impl Drop for LiveEndpoint {
     fn drop(&mut self) {
-        drop(self.answers.take());
+        drop(self.replies.take());
         let _ = std::fs::remove_dir(&self.directory); // the next mount at this place would do it
     }
 }
@@ -118,7 +118,7 @@ pub fn mount_filesystem(settings: &MountSettings, fs: impl Filesystem) -> Result
     mounted(point, move || session.run())
 }
 
-/// Mounts and answers INIT. For root this process calls mount(2) itself, because fuser's direct mount cannot name a
+/// Mounts and replies to INIT. For root this process calls mount(2) itself, because fuser's direct mount cannot name a
 /// subtype; ordinary users mount through fusermount3.
 #[cfg(target_os = "linux")]
 fn connect<F: Filesystem>(settings: &MountSettings, point: &Path, fs: F) -> std::io::Result<Session<F>> {

@@ -185,7 +185,7 @@ fn options(flags: i32) -> OpenOptions {
     o
 }
 
-macro_rules! answer {
+macro_rules! respond {
     ($reply:ident, $result:expr, |$ok:pat_param| $send:expr) => {
         match $result {
             Ok($ok) => $send,
@@ -203,7 +203,7 @@ impl Filesystem for Passthrough {
 
     fn lookup(&self, _rq: &fuser::Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let found = self.child(parent, name).and_then(|p| self.learn(parent, name, &p));
-        answer!(reply, found, |attr| reply.entry(&TTL, &attr, Generation(0)));
+        respond!(reply, found, |attr| reply.entry(&TTL, &attr, Generation(0)));
     }
 
     fn forget(&self, _rq: &fuser::Request, _ino: INodeNo, _nlookup: u64) {}
@@ -213,7 +213,7 @@ impl Filesystem for Passthrough {
             Some(file) => file.metadata().map(|m| attr_of(&m)),
             None => self.attr(ino),
         };
-        answer!(reply, attr, |attr| reply.attr(&TTL, &attr));
+        respond!(reply, attr, |attr| reply.attr(&TTL, &attr));
     }
 
     fn setattr(
@@ -236,12 +236,12 @@ impl Filesystem for Passthrough {
         reply: ReplyAttr,
     ) {
         let changed = self.change(ino, mode, (uid, gid), size, (atime, mtime));
-        answer!(reply, changed, |attr| reply.attr(&TTL, &attr));
+        respond!(reply, changed, |attr| reply.attr(&TTL, &attr));
     }
 
     fn readlink(&self, _rq: &fuser::Request, ino: INodeNo, reply: ReplyData) {
         let target = self.path(ino.0).and_then(std::fs::read_link);
-        answer!(reply, target, |t| reply.data(t.as_os_str().as_encoded_bytes()));
+        respond!(reply, target, |t| reply.data(t.as_os_str().as_encoded_bytes()));
     }
 
     fn mkdir(
@@ -260,15 +260,15 @@ impl Filesystem for Passthrough {
             own(&p, owner)?;
             self.learn(parent, name, &p)
         });
-        answer!(reply, made, |attr| reply.entry(&TTL, &attr, Generation(0)));
+        respond!(reply, made, |attr| reply.entry(&TTL, &attr, Generation(0)));
     }
 
     fn unlink(&self, _rq: &fuser::Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer!(reply, self.child(parent, name).and_then(std::fs::remove_file), |()| reply.ok());
+        respond!(reply, self.child(parent, name).and_then(std::fs::remove_file), |()| reply.ok());
     }
 
     fn rmdir(&self, _rq: &fuser::Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer!(reply, self.child(parent, name).and_then(std::fs::remove_dir), |()| reply.ok());
+        respond!(reply, self.child(parent, name).and_then(std::fs::remove_dir), |()| reply.ok());
     }
 
     fn symlink(
@@ -285,7 +285,7 @@ impl Filesystem for Passthrough {
             own(&p, owner)?;
             self.learn(parent, name, &p)
         });
-        answer!(reply, made, |attr| reply.entry(&TTL, &attr, Generation(0)));
+        respond!(reply, made, |attr| reply.entry(&TTL, &attr, Generation(0)));
     }
 
     fn rename(
@@ -307,7 +307,7 @@ impl Filesystem for Passthrough {
             std::fs::rename(from, &to)?;
             self.learn(newparent, newname, &to)
         });
-        answer!(reply, moved, |_| reply.ok());
+        respond!(reply, moved, |_| reply.ok());
     }
 
     fn link(&self, _rq: &fuser::Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
@@ -316,12 +316,12 @@ impl Filesystem for Passthrough {
             std::fs::hard_link(from, &to)?;
             self.learn(newparent, newname, &to)
         });
-        answer!(reply, made, |attr| reply.entry(&TTL, &attr, Generation(0)));
+        respond!(reply, made, |attr| reply.entry(&TTL, &attr, Generation(0)));
     }
 
     fn open(&self, _rq: &fuser::Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let file = self.path(ino.0).and_then(|p| options(flags.0).open(p));
-        answer!(reply, file, |f| reply.opened(FileHandle(self.keep(f)), FopenFlags::FOPEN_KEEP_CACHE));
+        respond!(reply, file, |f| reply.opened(FileHandle(self.keep(f)), FopenFlags::FOPEN_KEEP_CACHE));
     }
 
     fn create(
@@ -341,7 +341,7 @@ impl Filesystem for Passthrough {
             own(&p, owner)?;
             Ok((self.learn(parent, name, &p)?, self.keep(file)))
         });
-        answer!(reply, made, |(attr, fh)| {
+        respond!(reply, made, |(attr, fh)| {
             reply.created(&TTL, &attr, Generation(0), FileHandle(fh), FopenFlags::empty())
         });
     }
@@ -359,7 +359,7 @@ impl Filesystem for Passthrough {
     ) {
         let mut buffer = vec![0; size as usize];
         let read = self.file(fh).and_then(|f| f.read_at(&mut buffer, offset));
-        answer!(reply, read, |n| reply.data(&buffer[..n]));
+        respond!(reply, read, |n| reply.data(&buffer[..n]));
     }
 
     fn write(
@@ -375,7 +375,7 @@ impl Filesystem for Passthrough {
         reply: ReplyWrite,
     ) {
         let written = self.file(fh).and_then(|f| f.write_at(data, offset));
-        answer!(reply, written, |n| reply.written(n as u32));
+        respond!(reply, written, |n| reply.written(n as u32));
     }
 
     fn flush(&self, _rq: &fuser::Request, _ino: INodeNo, _fh: FileHandle, _owner: LockOwner, reply: ReplyEmpty) {
@@ -398,15 +398,15 @@ impl Filesystem for Passthrough {
 
     fn fsync(&self, _rq: &fuser::Request, _ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) {
         let synced = self.file(fh).and_then(|f| if datasync { f.sync_data() } else { f.sync_all() });
-        answer!(reply, synced, |()| reply.ok());
+        respond!(reply, synced, |()| reply.ok());
     }
 
     fn opendir(&self, _rq: &fuser::Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        answer!(reply, self.list(ino), |fh| reply.opened(FileHandle(fh), FopenFlags::empty()));
+        respond!(reply, self.list(ino), |fh| reply.opened(FileHandle(fh), FopenFlags::empty()));
     }
 
     fn readdir(&self, _rq: &fuser::Request, _ino: INodeNo, fh: FileHandle, offset: u64, mut reply: ReplyDirectory) {
-        answer!(reply, self.listing(fh), |names| {
+        respond!(reply, self.listing(fh), |names| {
             for (i, (ino, kind, name)) in names.iter().enumerate().skip(offset as usize) {
                 if reply.add(*ino, i as u64 + 1, *kind, name) {
                     break;
@@ -424,7 +424,7 @@ impl Filesystem for Passthrough {
         offset: u64,
         mut reply: ReplyDirectoryPlus,
     ) {
-        answer!(reply, self.listing(fh), |names| {
+        respond!(reply, self.listing(fh), |names| {
             for (i, (inode, kind, name)) in names.iter().enumerate().skip(offset as usize) {
                 let attr =
                     if i < 2 { None } else { self.child(ino, name).and_then(|p| self.learn(ino, name, &p)).ok() };
@@ -445,7 +445,7 @@ impl Filesystem for Passthrough {
 
     #[allow(clippy::unnecessary_cast)] // 32 bits wide on macOS
     fn statfs(&self, _rq: &fuser::Request, _ino: INodeNo, reply: ReplyStatfs) {
-        answer!(reply, nix::sys::statvfs::statvfs(&self.base).map_err(io::Error::from), |s| reply.statfs(
+        respond!(reply, nix::sys::statvfs::statvfs(&self.base).map_err(io::Error::from), |s| reply.statfs(
             s.blocks() as u64,
             s.blocks_free() as u64,
             s.blocks_available() as u64,

@@ -43,14 +43,14 @@ pub(super) async fn accept(listener: NfsListener, server: Arc<NfsServer>) {
     }
 }
 
-/// Answers what needs no file handle. Returns the first call with a valid one.
+/// Serves the calls that need no file handle. Returns the first call with a valid one.
 async fn prove(stream: &mut NfsStream, server: &NfsServer) -> io::Result<RpcCall> {
     loop {
         let call = RpcCall::read(stream).await?;
         if server.has_valid_handle(&call) {
             return Ok(call);
         }
-        stream.write_all(&reply(call.xid, server.answer(&call).await)).await?;
+        stream.write_all(&reply(call.xid, server.reply(&call).await)).await?;
     }
 }
 
@@ -67,7 +67,7 @@ async fn serve(mut stream: NfsStream, server: Arc<NfsServer>) -> io::Result<()> 
             let place = running.clone().acquire_owned().await.map_err(io::Error::other)?;
             let (server, shared) = (server.clone(), shared.clone());
             tokio::spawn(async move {
-                let record = reply(call.xid, server.answer(&call).await);
+                let record = reply(call.xid, server.reply(&call).await);
                 let _ = shared.0.lock().await.write_all(&record).await; // the client sends the call again
                 drop(place);
             });

@@ -166,7 +166,7 @@ impl NfsMount {
             let may_return = tokio::select! {
                 biased;
                 () = self.wait() => return Some(self),
-                verdict = crate::lapse::verdict(&self.origin.0, &self.origin.1, &self.meta) => verdict,
+                verdict = crate::expiry::verdict(&self.origin.0, &self.origin.1, &self.meta) => verdict,
             };
             if !may_return {
                 *self.server.renewable.lock() = None;

@@ -100,7 +100,7 @@ pub(super) fn success(results: FsResult<impl Pack>) -> FsResult<Vec<u8>> {
     Ok(out)
 }
 
-/// The record that answers a call.
+/// The record with the reply to a call.
 pub(super) fn reply(xid: u32, outcome: RpcOutcome) -> Vec<u8> {
     let (status, results) =
         outcome.map_or_else(|why| (why, Vec::new()), |results| (accept_stat_data::SUCCESS, results));

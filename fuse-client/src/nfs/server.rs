@@ -86,7 +86,7 @@ impl NfsServer {
         call.program == nfs3::PROGRAM && handle.is_some_and(|handle| is_own(&handle))
     }
 
-    pub(super) async fn answer(&self, call: &RpcCall) -> RpcOutcome {
+    pub(super) async fn reply(&self, call: &RpcCall) -> RpcOutcome {
         match (call.program, call.version) {
             (nfs3::PROGRAM, nfs3::VERSION) => match NFS_PROGRAM::try_from(call.procedure) {
                 Ok(NFS_PROGRAM::NFSPROC3_NULL) => Ok(Vec::new()),
@@ -100,7 +100,7 @@ impl NfsServer {
                 }
                 Err(_) => Err(accept_stat_data::PROC_UNAVAIL),
             },
-            (mount::PROGRAM, mount::VERSION) => self.answer_mount(call),
+            (mount::PROGRAM, mount::VERSION) => self.reply_to_mount(call),
             (nfs3::PROGRAM | mount::PROGRAM, _) => {
                 Err(accept_stat_data::PROG_MISMATCH { low: nfs3::VERSION, high: nfs3::VERSION })
             }
@@ -109,7 +109,7 @@ impl NfsServer {
     }
 
     /// Gives the root's handle once. No procedure lists the export.
-    fn answer_mount(&self, call: &RpcCall) -> RpcOutcome {
+    fn reply_to_mount(&self, call: &RpcCall) -> RpcOutcome {
         match MOUNT_PROGRAM::try_from(call.procedure) {
             Ok(MOUNT_PROGRAM::MOUNTPROC3_MNT) => {
                 let path = opaque(&mut call.arguments.clone()).ok_or(accept_stat_data::GARBAGE_ARGS)?;
@@ -151,8 +151,8 @@ impl NfsServer {
             let mut own = Request::new(ticket.number(), caller.uid, caller.gid);
             (own.gids, own.by_handle) = (caller.gids.clone(), true);
             let cx = self.context(&own);
-            let answer = sidecars::answer(&cx, (table, &self.files), procedure, &call.arguments, resent);
-            if let Some(reply) = Box::pin(answer).await? {
+            let response = sidecars::reply(&cx, (table, &self.files), procedure, &call.arguments, resent);
+            if let Some(reply) = Box::pin(response).await? {
                 return Ok(reply);
             }
         }

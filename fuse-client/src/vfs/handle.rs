@@ -1,7 +1,7 @@
 //! File handles and the table of open inodes.
 //!
 //! A handle is a packed word, so that a restarted client needs no handle table (PROTOCOL 45); the inode is the
-//! request's nodeid. The table only counts, per inode, what is open here: it answers the cluster's holder questions.
+//! request's nodeid. The table only counts, per inode, what is open here: it serves the cluster's open-file queries.
 
 #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // only a supervised mount outlives its session
 mod epoch;
@@ -26,7 +26,7 @@ use word::NUMBER_MASK;
 /// request's number is that of the owner.
 const LOCKER: u64 = 1 << 34;
 
-/// Last closes that wait to be told to the cluster, at most. It asks about other files when it wants to free them.
+/// Last closes that wait to be reported, at most. The cluster queries about other files when it wants to free them.
 const CLOSED_MAX: usize = 1 << 16;
 
 /// Kind of a slot in the file that has no handle, but a [`RemovedDir`].
@@ -67,7 +67,7 @@ pub struct OpenTable {
 /// What the end of a handle means.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Closed {
-    /// The cluster waits to hear of it.
+    /// The cluster waits for a report of it.
     pub awaited: bool,
     /// The inode is not open here any more.
     pub last: bool,
@@ -130,14 +130,14 @@ struct OpenInodes {
     open: HashMap<Ino, (Vec<OpenHandle>, u32)>,
     /// By the request that made a handle: its inode.
     made: HashMap<u64, Ino>,
-    /// Inodes that the cluster was told are held here: it waits to hear of their last close.
+    /// Inodes that were reported to the cluster as open here: it waits for the report of their last close.
     told: HashSet<Ino>,
     /// Create-and-opens under way, whose inodes are not known yet, and requests of an earlier process that may be such:
     /// by number.
     creating: BTreeSet<u64>,
     /// Number given last in `creating`.
     created: u64,
-    /// Inodes whose last handle was closed, which the cluster has not been told yet.
+    /// Inodes whose last handle was closed, which has not been reported to the cluster yet.
     closed: HashSet<Ino>,
     /// Until [`OpenTable::take_lockers`].
     lockers: Vec<Locker>,
@@ -189,8 +189,8 @@ impl OpenInodes {
             self.closed.insert(ino);
         }
     }
-    /// A handle or an open under way has ended. If it was the inode's last, returns whether the cluster waits to hear
-    /// of it.
+    /// A handle or an open under way has ended. If it was the inode's last, returns whether the cluster waits for a
+    /// report of that.
     fn closed(&mut self, ino: Ino) -> bool {
         match self.open.get(&ino) {
             Some((handles, opening)) if !handles.is_empty() || *opening > 0 => false,
@@ -205,7 +205,7 @@ impl OpenInodes {
 
 impl OpenTable {
     /// A table over a file that an earlier process of this mount may have left. What is open in it counts as held. The
-    /// file does not say of which inodes the cluster was told, so it hears of every last close.
+    /// file does not say which inodes were reported to the cluster, so every last close is reported.
     ///
     /// # Errors
     /// See [`HandleFile::open`].
@@ -251,12 +251,12 @@ impl OpenTable {
             }
         }
     }
-    /// Counts an open; call it before the cluster is asked, so that a holder question in between is answered right.
+    /// Counts an open. Call it before the RPC to the cluster, so that an open-file query in between gets a right reply.
     pub fn opening(&self, ino: Ino) {
         self.state.lock().open.entry(ino).or_default().1 += 1;
     }
-    /// Takes back an [`OpenTable::opening`] that failed. If the cluster was told of it, [`OpenTable::mistaken`] gives
-    /// it later.
+    /// Takes back an [`OpenTable::opening`] that failed. If it was reported to the cluster, [`OpenTable::mistaken`]
+    /// gives it later.
     pub fn abandon(&self, ino: Ino) {
         let mut s = self.state.lock();
         if let Some((_, opening)) = s.open.get_mut(&ino) {
@@ -268,7 +268,7 @@ impl OpenTable {
         }
     }
     /// No application has the handle that was made for the request `unique`, perhaps by an earlier process: removes it.
-    /// So it is when an open that the kernel sent again fails, or when the kernel does not take the answer.
+    /// That is so when an open that the kernel sent again fails, or when the kernel does not take the reply.
     pub fn disown(&self, unique: u64) {
         let mut s = self.state.lock();
         let Some(ino) = s.made.get(&unique).copied() else { return };
@@ -277,7 +277,7 @@ impl OpenTable {
             self.corrected.notify_one();
         }
     }
-    /// The last close of this inode will be told to the cluster, which counts on it.
+    /// The last close of this inode will be reported to the cluster, which counts on it.
     pub fn awaited(&self, ino: Ino) {
         self.state.lock().told.insert(ino);
     }
@@ -311,8 +311,8 @@ impl OpenTable {
         s.insert(ino, OpenHandle { fh, unique, slot: None, was_flushed: false, is_locked: false });
         fh
     }
-    /// A handle is released; true when the cluster waits for this: it asked, was told "open here", and this was the
-    /// last. Releasing it again (a resent release) does nothing.
+    /// Releases a handle. Returns true when the cluster waits for this: its query got the reply "open here", and this
+    /// was the last handle. Releasing it again (a resent release) does nothing.
     pub fn release(&self, ino: Ino, fh: u64) -> bool {
         self.end(ino, fh).awaited
     }
@@ -371,7 +371,7 @@ impl OpenTable {
         self.has(ino, Handle::writes_plain)
     }
     /// Whether the inode is open. While a create-and-open is under way its inode number is not known yet, so every
-    /// answer is "yes" then; [`OpenTable::mistaken`] corrects it.
+    /// reply is "yes" then; [`OpenTable::mistaken`] corrects it.
     pub fn holds(&self, ino: Ino) -> bool {
         let mut s = self.state.lock();
         let held = !s.creating.is_empty() || s.open.contains_key(&ino);
@@ -421,7 +421,7 @@ impl OpenTable {
     pub fn not_open(&self, ino: Ino) {
         self.state.lock().note_closed(ino);
     }
-    /// The next client process hears of this directory, until [`OpenTable::forget_removed`].
+    /// The next client process learns of this directory, until [`OpenTable::forget_removed`].
     pub fn keep_removed(&self, dir: RemovedDir) {
         let mut s = self.state.lock();
         if s.removed.contains_key(&dir.ino) {

@@ -1,32 +1,34 @@
 //! flock(2) and fcntl(2) locks across clients (`docs/design/metadata.md`, PROTOCOL 10-18, 38).
 //!
 //! The partition decides. The client waits for its turn, retries, and remembers which owners may hold a lock, so that a
-//! close without locks costs nothing. Every attempt is a task of its own: it ends with a definite answer even when the
-//! request that asked has gone, and then takes back a lock that it was granted. Attempts of one owner on one inode go
-//! one after the other.
+//! close without locks costs nothing. Every attempt is a task of its own: it ends with a definite reply even when the
+//! request that began it has gone, and then takes back a lock that it was granted. Attempts of one owner on one inode
+//! go one after the other.
 
 mod calls;
-pub mod circles;
 mod closing;
+pub mod cycles;
 mod handles;
 mod listener;
+mod memory;
 mod ranges;
 mod waits;
 
 pub(super) use listener::Listener;
 
-use super::{coherence::Coherence, gate::LeaseGate, handle::OpenTable, unexpected};
+use super::{coherence::Coherence, handle::OpenTable, lease_check::LeaseCheck, unexpected};
 use crate::{Meta, meta::Settle};
 use fusefs_data_path::DataPath;
 use fusefs_types::{
     FsError, FsResult, Ino, SessionId,
-    lock::{LOCK_END, LockHolder, LockOp, LockOwner, LockSpace, SetLock},
+    lock::{LOCK_END, LockHolder, LockOp, LockOwner, LockSpace, MemoryUse, SetLock},
     ops::{Read, ReadReply, Write, WriteReply},
+    problems::Problems,
 };
 use handles::HandleOwners;
 use parking_lot::Mutex;
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -91,6 +93,15 @@ struct LockOwners {
     owners: BTreeMap<(Ino, LockOwner), Arc<Owner>>,
     /// Some after a resume: the inodes whose locks are known again.
     asked: Option<HashSet<Ino>>,
+    /// Inodes with owners that have had stores into a mapping.
+    stores: HashMap<Ino, memory::StoreReport>,
+}
+
+impl LockOwners {
+    fn has_owner(&self, ino: Ino) -> bool {
+        let mut behind = self.owners.range((ino, LockOwner { space: LockSpace::Posix, id: 0 })..);
+        behind.next().is_some_and(|((first, _), _)| *first == ino)
+    }
 }
 
 /// What this mount knows of its locks.
@@ -106,23 +117,26 @@ pub(super) struct Locks {
     handles: Mutex<HandleOwners>,
     open: Arc<OpenTable>,
     bells: Bells,
-    lease: LeaseGate,
+    probes: memory::FailedProbes,
+    notices: Option<Arc<memory::RefusalNotices>>,
+    lease: LeaseCheck,
     coherence: Arc<Coherence>,
     resumed: bool,
 }
 
 fn all_of(ino: Ino, owner: LockOwner) -> SetLock {
-    SetLock { ino, owner, start: 0, end: LOCK_END, op: LockOp::Unlock, pid: 0, wait: false }
+    SetLock { ino, owner, start: 0, end: LOCK_END, op: LockOp::Unlock, pid: 0, wait: false, memory: MemoryUse::Unknown }
 }
 
 impl Locks {
     /// Must be called inside a tokio runtime.
     pub fn new(
-        lease: LeaseGate,
+        lease: LeaseCheck,
         coherence: Arc<Coherence>,
         open: Arc<OpenTable>,
         session: SessionId,
         patience: Duration,
+        problems: Option<Problems>,
     ) -> Arc<Locks> {
         // An earlier process of this session may have left locks.
         let resumed = lease.cache.settings.resumed;
@@ -137,6 +151,8 @@ impl Locks {
             handles: Mutex::new(HandleOwners::new(open.clone())),
             open,
             bells: Bells::default(),
+            probes: Default::default(),
+            notices: problems.map(memory::RefusalNotices::new),
             lease,
             coherence,
             resumed,
@@ -153,9 +169,11 @@ impl Locks {
         // The references of the table and of this call.
         if !owner.holds() && Arc::strong_count(&owner) == 2 {
             s.owners.remove(&key);
-            let mut behind = s.owners.range((key.0, LockOwner { space: LockSpace::Posix, id: 0 })..);
-            let is_last = behind.next().is_none_or(|((ino, _), _)| *ino != key.0);
-            if is_last && s.asked.as_ref().is_none_or(|asked| asked.contains(&key.0)) {
+            if s.has_owner(key.0) {
+                return;
+            }
+            s.stores.remove(&key.0);
+            if s.asked.as_ref().is_none_or(|asked| asked.contains(&key.0)) {
                 self.open.note_lock(key.0, None);
             }
         }
@@ -239,7 +257,7 @@ impl Locks {
 
     /// Makes one attempt and ends it even when the receiver is gone. A lock that is granted then is taken back.
     fn send(self: &Arc<Self>, x: SetLock) -> oneshot::Receiver<FsResult<WriteReply>> {
-        let (answer, receiver) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         let key = (x.ino, x.owner);
         // The owner is in the table before the task runs: a close that comes now waits for its turn behind this
         // attempt.
@@ -247,7 +265,7 @@ impl Locks {
         self.runtime.spawn(async move {
             let turn = owner.turn.lock().await;
             // If the receiver has gone already, the lock is not asked for; an unlock is done all the same.
-            if x.op == LockOp::Unlock || !answer.is_closed() {
+            if x.op == LockOp::Unlock || !reply.is_closed() {
                 let is_known = locks.known(x.ino);
                 let fresh = is_known && !owner.holds();
                 owner.set(owner.holds() || x.op != LockOp::Unlock);
@@ -260,6 +278,7 @@ impl Locks {
                 } else {
                     locks.meta.write_internal(Write::SetLock(x.clone())).await
                 };
+                locks.expire_store_report(x.ino, fresh || !is_known);
                 let holds_none = owner.ranges.lock().record(&x, &result);
                 let lost = match &result {
                     Ok(WriteReply::LockBlocked(_)) => fresh || (x.wait && x.owner.space == LockSpace::Flock),
@@ -273,7 +292,7 @@ impl Locks {
                 let granted = matches!(result, Ok(WriteReply::Locked { .. })) && x.op != LockOp::Unlock;
                 // An owner that had locks before keeps what it got until it closes: taking a range back could take
                 // more than this attempt gave.
-                if answer.send(result).is_err() && granted && fresh {
+                if reply.send(result).is_err() && granted && fresh {
                     let undone = locks.give_up(all_of(x.ino, x.owner)).await;
                     owner.set(undone.is_err());
                 }
@@ -288,7 +307,7 @@ impl Locks {
     /// and goes on by itself if the receiver is dropped. Until then no other owner gets the lock, and another process
     /// to which the kernel gives the same owner number waits for its turn.
     fn release(self: &Arc<Self>, ino: Ino, key: LockOwner) -> oneshot::Receiver<FsResult<()>> {
-        let (answer, receiver) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         let (owner, weak, giving) = (self.owner((ino, key)), Arc::downgrade(self), self.bells.gives(key));
         self.runtime.spawn(async move {
             let turn = owner.turn.lock().await;
@@ -312,7 +331,7 @@ impl Locks {
             if let Some(locks) = weak.upgrade() {
                 locks.settle((ino, key), owner);
             }
-            let _ = answer.send(result);
+            let _ = reply.send(result);
         });
         receiver
     }
@@ -324,6 +343,7 @@ impl Locks {
         }
         self.commit(ino).await?;
         let done = self.meta.write_internal(Write::SetLock(all_of(ino, key))).await;
+        self.expire_store_report(ino, false);
         if matches!(done, Ok(_) | Err(FsError::NotFound | FsError::Stale)) {
             owner.set(false);
         }

@@ -1,20 +1,21 @@
 //! The file system as the kernel sees it, without a kernel: files, directories, handles and caches over [`Meta`] and
 //! [`DataPath`].
 //!
-//! Costs are given in RPCs to metadata partitions at each operation; "0" means answered from memory. The validities of
-//! [`VfsSettings`] bound how far an answer from memory may lag behind other clients; own changes are seen at once.
+//! Costs are given in RPCs to metadata partitions at each operation; "0" means served from memory. Attributes from
+//! memory may lag behind other clients by [`VfsSettings::attr_validity`]. Names and own changes are seen at once.
 //! Every method may be polled once on the thread that read the request and moved to a runtime if it has to wait.
 //!
-//! From the top down: `ops` has the operations. They use `locks`, `quota`, `access` and the lease `gate`. `coherence`
+//! From the top down: `ops` has the operations. They use `locks`, `quota`, `access` and `lease_check`. `coherence`
 //! keeps the kernel's caches right, as the state machines of `kernel_cache` decide. `cache` has the client's own
 //! caches, and `handle` the open files.
 
 mod access;
 mod cache;
 mod coherence;
-mod gate;
+mod gateways;
 pub mod handle;
 mod kernel_cache;
+mod lease_check;
 mod locks;
 mod ops;
 mod quota;
@@ -22,9 +23,11 @@ pub mod request;
 
 pub use cache::AtimePolicy;
 pub use coherence::KernelCaches;
-pub use locks::{VfsLock, circles as lock_circles};
+#[cfg(target_os = "linux")]
+pub(crate) use coherence::saved_directories;
+pub use locks::{VfsLock, cycles as lock_cycles};
 pub use ops::{KEEP_SIZE, PUNCH_HOLE, SEEK_DATA, SEEK_HOLE, ZERO_RANGE};
-pub use request::{Change, DirItem, EntryAnswer, FsStat, Interrupt, LockFlags, Lookup, OpenAnswer, Request};
+pub use request::{Change, DirItem, EntryReply, FsStat, Interrupt, LockFlags, Lookup, OpenReply, Request};
 
 use crate::{
     Meta,
@@ -42,8 +45,8 @@ use fusefs_types::{
     ops::{Read, ReadReply, Write, WriteReply},
     users::MountUsers,
 };
-use gate::LeaseGate;
 use handle::{Creating, OpenTable};
+use lease_check::LeaseCheck;
 use parking_lot::Mutex;
 use quota::Quotas;
 use std::collections::BTreeSet;
@@ -51,9 +54,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// How long the end of a mount waits until the cluster has heard of the last reads.
+/// How long the end of a mount waits until the cluster has received the last access times.
 const LAST_ATIMES: Duration = Duration::from_secs(2);
-/// The same for changes that this mount has answered by itself, at least.
+/// How long the end of a mount waits for its write-behind operations, at least.
 const LAST_CHANGES: Duration = Duration::from_secs(2);
 
 /// Inodes and names cached unless configured otherwise.
@@ -68,13 +71,7 @@ pub struct VfsSettings {
     pub root: Ino,
     /// Attributes may lag behind other clients this long.
     pub attr_validity: Duration,
-    /// Names may lag this long.
-    pub entry_validity: Duration,
-    /// Absence is believed only under a lease or a delegation. A name that was absent within this time is likely to be
-    /// so again, and its lookup asks for a lease.
-    pub negative_validity: Duration,
-    /// Names do not lag at all, whatever their validities: the kernel keeps none, and this process answers from memory
-    /// only under a lease (PROTOCOL 53).
+    /// The kernel trusts no name, not even under a lease (PROTOCOL 57).
     pub exact_names: bool,
     /// Inodes cached at most.
     pub inodes: usize,
@@ -92,7 +89,7 @@ pub struct VfsSettings {
     pub inode32: bool,
     /// Whom the mount shows as owners, and whom it takes for another user.
     pub users: MountUsers,
-    /// Each write is committed before it is answered, as with O_SYNC.
+    /// Each write is committed before it is acknowledged, as with O_SYNC.
     pub sync: bool,
     /// close(2) returns when the journal has the file's bytes. Others wait for them in its place: removals, and fsync
     /// of directories. Without a journal each close waits.
@@ -102,15 +99,12 @@ pub struct VfsSettings {
 }
 
 impl VfsSettings {
-    /// Defaults: validities of one second.
+    /// Defaults: attributes are valid for one second.
     pub fn new(mount: MountId, root: Ino) -> VfsSettings {
-        let second = Duration::from_secs(1);
         VfsSettings {
             mount,
             root,
-            attr_validity: second,
-            entry_validity: second,
-            negative_validity: second,
+            attr_validity: Duration::from_secs(1),
             exact_names: false,
             inodes: CACHE_ENTRIES,
             dentries: CACHE_ENTRIES,
@@ -138,9 +132,9 @@ pub struct CacheStats {
     pub inodes_evicted: u64,
     /// Names dropped for room.
     pub dentries_evicted: u64,
-    /// Questions answered from memory.
+    /// Queries served from memory.
     pub hits: u64,
-    /// Questions that went to a partition.
+    /// Queries that went to a partition.
     pub misses: u64,
     /// Inodes open now.
     pub open: usize,
@@ -176,7 +170,7 @@ pub struct Vfs {
     clock: Arc<dyn Clock>,
     cache: Arc<MetaCache>,
     coherence: Arc<Coherence>,
-    lease: LeaseGate,
+    lease: LeaseCheck,
     access: Permissions,
     pub(crate) open: Arc<OpenTable>,
     listings: ops::Listings,
@@ -184,6 +178,7 @@ pub struct Vfs {
     locks: Arc<locks::Locks>,
     mapped: ops::MappedFiles,
     refused_moves: ops::RefusedMoves,
+    gateways: gateways::Gateways,
     quotas: Quotas,
     /// Kept until everything that the kernel sends again has been read: any of it may be a create.
     resuming: Mutex<Option<Creating>>,
@@ -207,8 +202,8 @@ impl Drop for Vfs {
     }
 }
 
-/// Corrects what the cluster was told to be open here and is not: while this mount makes a file whose inode is not
-/// known yet, it answers "open" for every inode. If this process ends before it has corrected that, the cluster asks
+/// Corrects what was reported to the cluster as open here and is not: while this mount makes a file whose inode is not
+/// known yet, it replies "open" for every inode. If this process ends before it has corrected that, the cluster queries
 /// its successor.
 async fn correct(open: Arc<OpenTable>, meta: Arc<dyn Meta>) {
     loop {
@@ -223,34 +218,33 @@ impl Vfs {
     /// Starts the file system. Must be called inside a tokio runtime, whose workers do the background work. What an
     /// earlier process left in the journal is visible when this returns.
     pub fn new(parts: VfsParts) -> Vfs {
-        let VfsParts { mut settings, meta, store, data, clock, session, incarnation, open, journal } = parts;
-        if settings.exact_names {
-            (settings.entry_validity, settings.negative_validity) = (Duration::ZERO, Duration::ZERO);
-        }
+        let VfsParts { settings, meta, store, data, clock, session, incarnation, open, journal } = parts;
         let (inodes, open) = (Arc::new(InodeCache::new(settings.inodes)), Arc::new(open));
         let names = NameTracker::restore(&settings, &open, clock.clone());
         let directory_of = Box::new(names.directory_finder());
         let metadata =
             Arc::new(CachedMetadata::new(&settings, meta.clone(), inodes.clone(), clock.clone(), directory_of));
         let (close_timeout, uncommitted) = (data.close_timeout, Arc::new(Unlimited::default()));
+        let problems = data.problems.clone();
         let (store, store_times) = TimedStore::over(store);
         let parts = DataParts::new(store, metadata, clock.clone(), session, incarnation);
         let data = DataPath::open(DataParts { settings: data, credits: uncommitted.clone(), journal, ..parts });
         let cache = Arc::new(MetaCache::new(settings.clone(), meta.clone(), data.clone(), clock.clone(), inodes));
         let ghosts = Arc::new(Ghosts::restore(cache.clone(), open.clone()));
-        let coherence = Arc::new(Coherence::new(cache.clone(), open.clone(), ghosts.clone(), names.clone()));
-        let (lease, access) = (LeaseGate { cache: cache.clone(), names }, Permissions { cache: cache.clone() });
-        let locks = locks::Locks::new(lease.clone(), coherence.clone(), open.clone(), session, close_timeout);
+        let coherence = Arc::new(Coherence::new(cache.clone(), open.clone(), ghosts.clone(), names));
+        let (lease, access) = (LeaseCheck { cache: cache.clone() }, Permissions { cache: cache.clone() });
+        let locks = locks::Locks::new(lease.clone(), coherence.clone(), open.clone(), session, close_timeout, problems);
         let listener =
             locks::Listener { open: open.clone(), locks: Arc::downgrade(&locks), data: Arc::downgrade(&data) };
-        // Before the cluster asks its first question: a create that the kernel sends again may have made any inode.
+        // This precedes the cluster's first query: a create that the kernel sends again may have made any inode.
         let resuming = settings.resumed.then(|| open.creating());
-        meta.set_holders(Arc::new(listener));
+        meta.set_listener(Arc::new(listener));
         let corrections = tokio::spawn(correct(open.clone(), meta.clone()));
         let telling = tokio::spawn(cache.atimes.clone().keep_telling());
         Vfs {
             mapped: ops::MappedFiles::inherit(data.dirty_files(), &open),
             refused_moves: Default::default(),
+            gateways: Default::default(),
             quotas: Quotas::new(access.clone(), lease.clone(), uncommitted),
             settings,
             meta,
@@ -299,8 +293,8 @@ impl Vfs {
         &self.store_times
     }
 
-    /// A name of each of these inodes, as far as they are in memory: inode, directory, name. For people who look on. 0
-    /// RPCs.
+    /// A name of each of these inodes, as far as they are in memory: inode, directory, name. It is for users who watch
+    /// the mount. 0 RPCs.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // only the transport for Linux tells who does what
     pub(crate) fn names_of(&self, inos: &BTreeSet<Ino>) -> Vec<(Ino, Ino, Name)> {
         self.cache.names.names_of(inos)
@@ -340,12 +334,12 @@ impl Vfs {
     pub fn write_came(&self, rq: &Request, ino: Ino, offset: u64, len: u64, flags: i32) {
         // The cluster may know of a later end than the kernel.
         let end = if flags & libc::O_APPEND == 0 { offset.saturating_add(len) } else { u64::MAX };
-        rq.set_under_way(self.coherence.writes.enter(ino, offset..end));
+        rq.set_under_way(self.coherence.write_came(ino, offset..end));
     }
 
     /// A read was taken from the kernel. Its request must be dropped after the reply. 0 RPCs.
     pub fn read_came(&self, rq: &Request, ino: Ino, offset: u64) {
-        rq.set_under_way(self.coherence.reads.enter(ino, offset..offset.saturating_add(1)));
+        rq.set_under_way(self.coherence.read_came(ino, offset));
     }
 
     /// Lets the client invalidate the kernel's caches. Without this it drops only its own.
@@ -355,13 +349,13 @@ impl Vfs {
 
     /// The kernel can map direct handles (DIRECT_IO_ALLOW_MMAP), so shared files may be opened direct.
     pub fn allow_direct_mappings(&self) {
-        self.coherence.maps_direct.store(true, Ordering::Relaxed);
+        self.coherence.allow_direct_mappings();
     }
 
-    /// Nothing was served since then (boot time in ns).
-    #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // only the transport for Linux resumes a connection
-    pub(crate) fn note_pause(&self, began: u64) {
-        self.coherence.names.with(|names, now| names.paused(began, now));
+    /// The directory that the kernel has under a name whose lookup has failed. 0 RPCs.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn known_directory(&self, parent: Ino, name: Name) -> Option<Ino> {
+        self.coherence.known_directory(&(parent, name))
     }
 
     /// Whether root asks, and counts as root here.
@@ -383,7 +377,7 @@ impl Vfs {
         }
     }
 
-    /// Every request that an earlier process left unanswered has been registered.
+    /// Every request that an earlier process left without a reply has been registered.
     pub fn resumed(&self) {
         self.meta.resumed();
         self.resuming.lock().take();
@@ -396,7 +390,7 @@ impl Vfs {
         }
     }
 
-    /// The kernel did not take the answer: no application has the handle that was made for the request, so it is
+    /// The kernel did not take the reply: no application has the handle that was made for the request, so it is
     /// dropped.
     pub fn unheard(&self, rq: &Request) {
         self.open.disown(rq.unique);
@@ -433,29 +427,34 @@ impl Vfs {
         tokio::join!(self.meta.return_delegations(), self.sync_all()).1
     }
 
-    /// Waits until the partitions have applied what an earlier client process of this session has answered by itself.
+    /// Waits until the partitions have applied the write-behind operations of this session's earlier client process.
     #[cfg(target_os = "linux")]
     pub(crate) async fn settle_names(&self) -> FsResult<()> {
         self.meta.settle(None, Settle::Sync).await
     }
 
-    /// PROTOCOL 13: nothing is acknowledged or answered from memory past the lease. 0 RPCs while it is valid.
-    async fn gate(&self) -> FsResult<()> {
+    /// PROTOCOL 13: nothing is acknowledged or served from memory past the lease. 0 RPCs while it is valid.
+    async fn check_lease(&self) -> FsResult<()> {
         self.lease.pass().await
     }
 
-    /// As [`Vfs::gate`], for operations that change something.
-    async fn gate_change(&self) -> FsResult<()> {
+    /// As [`Vfs::check_lease`], for operations that change something.
+    async fn check_lease_for_change(&self) -> FsResult<()> {
         if self.settings.read_only {
             return Err(FsError::ReadOnly);
         }
-        self.gate().await
+        self.check_lease().await
     }
 
     /// One mutation of a request.
     async fn mutate(&self, rq: &Request, write: Write) -> FsResult<WriteReply> {
         let op: OpId = rq.next_op(self.settings.mount);
+        let directory = write.effect().directories().next();
+        let _locked = directory.map(|_| self.coherence.locking_directories(rq.pid));
         let reply = self.meta.write(op, write).await?;
+        if directory.is_some() && self.gateways.has(rq.thread) {
+            self.meta.settle(directory, crate::meta::Settle::Sync).await?;
+        }
         Ok(if rq.resent { self.renewed(reply).await } else { reply })
     }
 
@@ -495,7 +494,7 @@ fn check_size(offset: u64, len: u64) -> FsResult<u64> {
     if end > limits::FILE_SIZE_MAX { Err(FsError::FileTooBig) } else { Ok(end) }
 }
 
-/// A partition answered something else than what was asked: a bug on one of the two sides, never a panic.
+/// A partition's reply does not match the request. That is a bug on one of the two sides, but never a panic.
 fn unexpected(what: &str) -> FsError {
     tracing::error!(what, "a partition's reply does not fit the request");
     FsError::Io

@@ -13,12 +13,13 @@
 //!
 //! Cost: without limits 1 RPC in 10 s, and none for files of root; else 1 RPC per partition and window.
 
-use super::{Request, access::Permissions, cache::MetaCache, check_size, gate::LeaseGate, unexpected};
+use super::{Request, access::Permissions, cache::MetaCache, check_size, lease_check::LeaseCheck, unexpected};
+use bytes::Bytes;
 use fusefs_data_path::writer::Unlimited;
 use fusefs_types::{
     Attr, FsError, FsResult, Ino, Mode, limits,
-    ops::{Read, ReadReply},
-    quota::{Amount, FileOwner, Limited, OWNER_QUOTA_LEVEL, TreeQuota},
+    ops::{Read, ReadReply, xattr_charge},
+    quota::{Amount, FileOwner, Limited, TreeQuota},
 };
 use parking_lot::Mutex;
 use std::{
@@ -49,9 +50,9 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const REMOVED: Duration = Duration::from_secs(3);
 /// Between two looks whether there is space again; longer than a refusal.
 const LOOK: Duration = Duration::from_millis(300);
-/// How long a request waits to hear which users and groups have a limit.
+/// How long a request waits to learn which users and groups have a limit.
 const OWNERS_PATIENCE: Duration = Duration::from_millis(250);
-/// The same for the first question of a client process: without an answer it would know no limit for a whole window.
+/// That wait for the first query of a client process: without a reply it would know no limit for a whole window.
 const FIRST_OWNERS_PATIENCE: Duration = Duration::from_secs(3);
 /// New inodes in a directory with this bit have its group.
 const SET_GID: Mode = 0o2000;
@@ -137,7 +138,7 @@ struct LimitedOwners {
 pub(super) struct Quotas {
     cache: Arc<MetaCache>,
     access: Permissions,
-    lease: LeaseGate,
+    lease: LeaseCheck,
     /// Bytes that are acknowledged and not committed.
     uncommitted: Arc<Unlimited>,
     pools: Mutex<BTreeMap<Limited, Arc<Pool>>>,
@@ -151,7 +152,7 @@ pub(super) struct Quotas {
 }
 
 impl Quotas {
-    pub fn new(access: Permissions, lease: LeaseGate, uncommitted: Arc<Unlimited>) -> Quotas {
+    pub fn new(access: Permissions, lease: LeaseCheck, uncommitted: Arc<Unlimited>) -> Quotas {
         let (pools, owners, asking, freeing, reserving) = Default::default();
         Quotas { cache: access.cache.clone(), access, lease, uncommitted, pools, owners, asking, freeing, reserving }
     }
@@ -180,6 +181,24 @@ impl Quotas {
         };
         let needed = self.unallocated(ino, offset..check_size(offset, len)?).await?;
         self.take(rq, ino, needed.min(most), 0).await
+    }
+
+    /// Takes space for an extended attribute with a value of this length. The value that it replaces is read only
+    /// before a refusal.
+    pub(super) async fn take_xattr(&self, rq: &Request, ino: Ino, name: &Bytes, len: usize) -> FsResult<()> {
+        let bytes = xattr_charge(name, len);
+        if bytes == 0 {
+            return Ok(());
+        }
+        match self.take_in(rq, ino, Demand { amount: [bytes, 0], patient: false }).await {
+            Err(FsError::NoSpace | FsError::Quota) => {}
+            taken => return taken,
+        }
+        let replaced = match self.cache.read_xattr(ino, name.clone()).await {
+            Err(FsError::NoData) => 0,
+            old => xattr_charge(name, old?.len()),
+        };
+        self.take(rq, ino, bytes.saturating_sub(replaced), 0).await
     }
 
     /// Bytes of a range that lie in holes or behind all extents. 1 RPC per `EXTENTS_REPLY_MAX` extents.
@@ -223,7 +242,7 @@ impl Quotas {
             return Ok(()); // an earlier process may have done it
         }
         self.take_space(inode.1.map_or(0, |attr| attr.project), want).await?;
-        self.take_owned(inode.0, owners, want).await?;
+        self.take_owned(owners, want).await?;
         self.lease.pass().await
     }
 
@@ -231,14 +250,12 @@ impl Quotas {
     pub(super) async fn take_group(&self, rq: &Request, ino: Ino, gid: Option<u32>) -> FsResult<()> {
         let known = gid.zip(self.cache.inodes.newest(ino)).filter(|(gid, attr)| *gid != attr.gid);
         let Some((gid, attr)) = known.filter(|_| !rq.resent && !self.access.is_privileged(rq)) else { return Ok(()) };
-        self.take_owned(ino, owners(0, gid), Demand::patient([attr.allocated, 1])).await?;
+        self.take_owned(owners(0, gid), Demand::patient([attr.allocated, 1])).await?;
         self.lease.pass().await
     }
 
-    /// Partitions of earlier versions do not count for users and groups.
-    async fn take_owned(&self, at: Ino, owners: Owners, want: Demand) -> FsResult<()> {
-        let counts = owners != [None; 2] && self.cache.meta.level(at) >= OWNER_QUOTA_LEVEL;
-        if counts { self.take_from_owners(owners, want).await } else { Ok(()) }
+    async fn take_owned(&self, owners: Owners, want: Demand) -> FsResult<()> {
+        if owners == [None; 2] { Ok(()) } else { self.take_from_owners(owners, want).await }
     }
 
     /// Takes space and inodes from the volume and from the tree `project` (0 = none), before anything is done that
@@ -269,7 +286,7 @@ impl Quotas {
         Ok(())
     }
 
-    /// Asks which users and groups have a limit, if the last answer is old. Without an answer it stays as it was.
+    /// Queries which users and groups have a limit, if the last reply is old. Without a reply it stays as it was.
     async fn learn_owners(&self) {
         let is_old = || {
             let asked = self.owners.lock().asked;
@@ -280,11 +297,11 @@ impl Quotas {
         }
         let _one = self.asking.lock().await;
         if is_old() {
-            let question = self.cache.meta.read(Read::Owners { owners: Vec::new() });
+            let query = self.cache.meta.read(Read::Owners { owners: Vec::new() });
             let patience = if self.owners.lock().asked.is_none() { FIRST_OWNERS_PATIENCE } else { OWNERS_PATIENCE };
-            let answer = tokio::time::timeout(patience, question).await;
+            let reply = tokio::time::timeout(patience, query).await;
             let mut owners = self.owners.lock();
-            if let Ok(Ok(ReadReply::Owners(all))) = answer {
+            if let Ok(Ok(ReadReply::Owners(all))) = reply {
                 owners.known = all.iter().map(|quota| quota.owner).collect();
             }
             owners.asked = Some(self.cache.clock.boot_ns());
@@ -296,7 +313,7 @@ impl Quotas {
         self.frees_within(REMOVED);
     }
 
-    /// This mount has cut a file: that is free at once, but the last count may be older.
+    /// This mount has cut a file or removed an xattr: that is free at once, but the last count may be older.
     pub fn cut(&self) {
         self.frees_within(LOOK);
     }

@@ -1,13 +1,13 @@
-//! The vfs' own request head, whatever library read the request (PROTOCOL 46), and its answers.
+//! The vfs' own request head, whatever library read the request (PROTOCOL 46), and its replies.
 
 pub(super) mod caller;
 pub(super) mod under_way;
 
-use super::{handle::Creating, kernel_cache::CallOrigin};
+use super::handle::Creating;
 use bytes::Bytes;
 use fusefs_types::{
     Attr, FileKind, Ino,
-    hooks::{ForTests, Plant},
+    hooks::{ForTests, Injection},
     ids::{MountId, OpId, Origin},
 };
 use parking_lot::Mutex;
@@ -65,7 +65,7 @@ pub struct SystemCall {
     pub number: Option<libc::c_long>,
 }
 
-impl Plant for SystemCall {
+impl Injection for SystemCall {
     const NONE: &'static SystemCall = &SystemCall { number: None };
 }
 
@@ -103,8 +103,6 @@ pub struct Request {
     mapped: AtomicBool,
     /// A read whose reply goes into the page cache, whatever the mode of its handle.
     fills_pages: AtomicBool,
-    /// An open that the kernel makes by itself, for a call on a file that is open.
-    by_descriptor: AtomicBool,
     /// Mutations issued so far; numbers the steps of a plan.
     steps: AtomicU32,
     /// [`super::Vfs::register`] has noted its number as outstanding.
@@ -142,17 +140,6 @@ impl Request {
     pub(super) fn fills_pages(&self) -> bool {
         self.fills_pages.load(Ordering::Relaxed)
     }
-    /// This open has come by a descriptor, and by no name.
-    pub fn set_by_descriptor(&self) {
-        self.by_descriptor.store(true, Ordering::Relaxed);
-    }
-    pub(super) fn caller(&self) -> CallOrigin {
-        CallOrigin {
-            thread: self.pid,
-            by_handle: self.by_handle,
-            by_descriptor: self.by_descriptor.load(Ordering::Relaxed),
-        }
-    }
     pub(super) fn set_under_way(&self, write: WriteUnderWay) {
         *self.write.lock() = Some(write);
     }
@@ -185,9 +172,9 @@ impl Request {
     }
 }
 
-/// A name and its inode as lookup, create and friends answer it.
+/// A name and its inode as lookup, create and friends return it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EntryAnswer {
+pub struct EntryReply {
     /// Attributes with dirty size and mtime laid over.
     pub attr: Attr,
     /// How long the attributes may be used.
@@ -196,18 +183,18 @@ pub struct EntryAnswer {
     pub entry_ttl: Duration,
 }
 
-/// Answer to lookup.
+/// Reply to lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lookup {
     /// The name exists.
-    Found(EntryAnswer),
+    Found(EntryReply),
     /// It does not, and that may be remembered this long.
     Absent(Duration),
 }
 
-/// Answer to open, create and opendir.
+/// Reply to open, create and opendir.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OpenAnswer {
+pub struct OpenReply {
     /// Handle (see [`super::handle::Handle`]).
     pub fh: u64,
     /// The kernel may keep the pages it has.
@@ -228,7 +215,7 @@ pub struct DirItem {
     /// Offset to continue behind this entry.
     pub offset: u64,
     /// readdirplus: attributes, when known and still true.
-    pub entry: Option<EntryAnswer>,
+    pub entry: Option<EntryReply>,
 }
 
 /// Fields that setattr changes; None leaves one alone.
@@ -248,7 +235,7 @@ pub struct Change {
     pub mtime: Option<fusefs_types::ops::SetTime>,
 }
 
-/// Answer to statfs, in bytes and inodes.
+/// Reply to statfs, in bytes and inodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FsStat {
     /// Capacity in bytes.

@@ -140,7 +140,7 @@ async fn when_a_list_goes_the_group_never_has_the_rights_of_its_mask() {
     assert_eq!(get(&b, ino, name(AclKind::Access)).await, Ok(plain));
 }
 
-/// As fuser has it, and mounts whose INIT an earlier version answered on a kernel without lists.
+/// As fuser has it, and mounts whose INIT an earlier version replied to on a kernel without lists.
 /// Checks: SEMANTICS permissions.
 #[tokio::test]
 async fn lists_are_refused_where_the_kernel_does_not_check_them() {

@@ -1,4 +1,4 @@
-//! Access times: what reading does to them, and when the cluster hears of it.
+//! Access times: what reading does to them, and when the cluster learns of it.
 
 use crate::cluster::{Client, Cluster};
 use fusefs_fuse_client::vfs::{AtimePolicy, Change};
@@ -14,7 +14,7 @@ async fn read(c: &Client, path: &str) -> Attr {
     c.walk(path).await.unwrap()
 }
 
-/// The end of the mount. Returns how many commands it took to tell of reads.
+/// Ends the mount. Returns how many commands it took to report reads.
 async fn end(c: &Client) -> u64 {
     c.meta.take_counts();
     c.vfs.shutdown(SOON).await;
@@ -112,7 +112,7 @@ async fn a_time_that_was_set_stays_whoever_has_read_before() {
         let then = if back { born } else { Time(5) };
         a.set("f", Change { atime: Some(SetTime::At(then)), ..Change::default() }).await.unwrap();
         assert_eq!(a.walk("f").await.unwrap().atime, then);
-        end(&b).await; // it has not heard of that
+        end(&b).await; // it has not learned of that
         end(&a).await;
         cluster.clock.advance_ms(1001);
         for c in [&a, &b] {
@@ -121,7 +121,7 @@ async fn a_time_that_was_set_stays_whoever_has_read_before() {
     }
 }
 
-/// Another mount sets the time, and this one writes before it has heard of that.
+/// Another mount sets the time, and this one writes before it has learned of that.
 /// Checks: SEMANTICS access-times.
 #[tokio::test]
 async fn an_own_commit_does_not_hide_that_others_have_set_the_time() {

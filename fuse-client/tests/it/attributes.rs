@@ -149,7 +149,7 @@ async fn attributes_set_before_a_kill_are_there_after_it() {
     assert_eq!(seen(&attr(&b, ino).await), all);
 }
 
-/// The client dies before the kernel has its answer: the kernel asks again, and another client has been faster.
+/// The client dies before the kernel has its reply: the kernel resends the request, and another client was faster.
 /// Checks: PROTOCOL 15; SEMANTICS deferred-attributes.
 #[tokio::test(start_paused = true)]
 async fn a_change_of_attributes_that_comes_again_undoes_nothing() {
@@ -240,23 +240,16 @@ async fn later_changes_find_the_attributes_that_were_set_before() {
     assert_eq!(seen(&attr(&b, ino).await).0, 0o640, "the list came later");
 }
 
-/// A partition of an earlier version would leave the attributes out. And without a journal they would die with the
-/// client.
+/// They would die with the client.
 /// Checks: SEMANTICS deferred-attributes.
 #[tokio::test(start_paused = true)]
-async fn attributes_go_alone_where_they_could_be_lost() {
-    for journaled in [false, true] {
-        let (cluster, journal) = (Cluster::new(), tempfile::tempdir().unwrap());
-        if journaled {
-            *cluster.journal.lock() = Some(journal.path().into());
-        } else {
-            cluster.raise();
-        }
-        let a = cluster.client();
-        let (ino, fh) = begin(&a, "f", b"bytes").await;
-        a.rpcs();
-        set(&a, ino, mode(0o644)).await;
-        assert_eq!(a.meta.take_counts()["setattr"], 1, "journal: {journaled}");
-        a.close(ino, fh).await.unwrap();
-    }
+async fn attributes_go_alone_without_a_journal() {
+    let cluster = Cluster::new();
+    cluster.raise();
+    let a = cluster.client();
+    let (ino, fh) = begin(&a, "f", b"bytes").await;
+    a.rpcs();
+    set(&a, ino, mode(0o644)).await;
+    assert_eq!(a.meta.take_counts()["setattr"], 1);
+    a.close(ino, fh).await.unwrap();
 }

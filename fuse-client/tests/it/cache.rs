@@ -1,4 +1,4 @@
-//! What is answered from memory, what it costs otherwise, and when memory stops being an answer.
+//! What is served from memory, what it costs otherwise, and when it can no longer be served from memory.
 
 use crate::cluster::{Cluster, LEASE_MS};
 use bytes::Bytes;
@@ -12,13 +12,13 @@ async fn creates_in_a_directory_made_or_listed_here_need_one_lookup_per_lease() 
     const STEP_MS: u64 = 20;
     let cluster = Cluster::new();
     let (a, b) = (cluster.client(), cluster.client());
-    a.mkdir("made").await.unwrap();
-    b.mkdir("listed").await.unwrap();
+    let dirs = [a.mkdir("made").await.unwrap(), b.mkdir("listed").await.unwrap()];
     a.list("listed").await.unwrap();
     a.meta.take_counts();
-    for dir in ["made", "listed"] {
+    for dir in dirs {
         for i in 0..20 {
-            a.create(&format!("{dir}/f{i}")).await.unwrap();
+            assert!(a.look(dir, &format!("f{i}")).await.unwrap().is_none());
+            a.vfs.create(&a.rq(), dir, format!("f{i}").into(), 0o644, libc::O_EXCL).await.unwrap();
             let counts = a.meta.take_counts();
             let renews = (i * STEP_MS).is_multiple_of(LEASE_MS);
             let expected: &[_] = if renews { &[("create", 1), ("lookup", 1)] } else { &[("create", 1)] };
@@ -61,7 +61,7 @@ async fn renames_unlinks_and_links_keep_it_complete_too() {
     assert!(!a.exists("d/f").await && a.exists("d/g").await);
     assert_eq!(a.rpcs(), 2, "a new lease, and the renamed inode's attributes");
     a.link("d/g", "d/h").await.unwrap();
-    assert_eq!(a.rpcs(), 2, "the check of the source's name, and the link");
+    one("link");
     a.unlink("d/g").await.unwrap();
     one("unlink");
     assert!(!a.exists("d/g").await && !a.exists("d/nothing").await);
@@ -171,7 +171,7 @@ async fn a_file_with_an_attribute_is_asked_for_capabilities_once_in_each_version
 }
 
 #[tokio::test]
-async fn attributes_without_xattrs_answer_xattr_questions() {
+async fn attributes_without_xattrs_answer_xattr_queries() {
     let cluster = Cluster::new();
     let a = cluster.client();
     let ino = a.put("f", b"x").await.unwrap();
@@ -189,7 +189,7 @@ async fn attributes_without_xattrs_answer_xattr_questions() {
     assert_eq!(a.vfs.getxattr(&a.rq(), ino, name()).await, Err(FsError::NoData));
     assert_eq!(a.rpcs(), 0);
     let acl = Bytes::from_static(b"system.posix_acl_access");
-    assert_eq!(a.vfs.setxattr(&a.rq(), ino, acl, name(), Default::default()).await, Err(FsError::NotSupported));
+    assert_eq!(a.vfs.setxattr(&a.rq(), ino, acl, name(), Default::default()).await, Err(FsError::Invalid));
 }
 
 #[tokio::test]
@@ -260,9 +260,11 @@ async fn one_large_directory_may_have_nearly_all_cached_names() {
         b.rpcs()
     };
     assert_eq!(b.list("large").await.unwrap().len(), 900);
+    assert!(b.exists("large/f0").await, "this takes the leases");
     b.meta.take_counts();
     assert_eq!(all_exist("large", 900).await, 0);
     assert_eq!(b.list("other").await.unwrap().len(), 300);
+    assert!(b.exists("other/f0").await);
     b.meta.take_counts();
     assert_eq!(all_exist("other", 300).await, 0, "names of the large one made room");
     assert!(all_exist("large", 900).await > 0);
@@ -373,7 +375,7 @@ async fn a_full_volume_refuses_writes_and_asks_for_the_count() {
         let a = &a;
         async move { a.pwrite(attr.ino, fh, at, &vec![1; len], 0).await }
     };
-    // Questions to partitions, and to the masters.
+    // Queries to partitions, and to the masters.
     let asked = || {
         let counts = a.meta.take_counts();
         ["statfs", "recount"].map(|name| counts.get(name).copied().unwrap_or(0))

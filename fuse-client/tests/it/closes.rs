@@ -129,7 +129,7 @@ async fn a_removal_waits_for_what_was_closed_before() {
     .await;
 }
 
-/// A full disk, or a store that does not answer: people must be able to remove files.
+/// With a full disk, or a store that does not respond, users must still be able to remove files.
 /// Checks: SEMANTICS removals-after-close.
 #[tokio::test(start_paused = true)]
 async fn what_is_not_committed_in_time_is_told_once_and_then_to_its_writer() {
@@ -154,7 +154,7 @@ async fn what_is_not_committed_in_time_is_told_once_and_then_to_its_writer() {
     .await;
 }
 
-/// Ctrl-C at `rm`, which waits: nobody has heard that the copy is not safe.
+/// Ctrl-C at `rm`, which waits: nobody has learned that the copy is not safe.
 /// Checks: SEMANTICS removals-after-close.
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_removal_leaves_its_error_to_the_next_one() {
@@ -208,7 +208,7 @@ async fn a_close_waits_without_a_journal_and_where_it_ends_a_lock() {
     .await;
 }
 
-/// `cp old d/e/copy && : > old`, and the power goes. The mount has answered the copy by itself.
+/// `cp old d/e/copy && : > old`, and the power goes. The mount has acknowledged the copy locally.
 /// Checks: SEMANTICS removals-after-close.
 #[tokio::test(start_paused = true)]
 async fn a_truncation_leaves_behind_small_copies_that_were_closed_before() {
@@ -243,7 +243,7 @@ async fn cut_power(original: &str, bytes: &[u8], calls: u64) -> bool {
     done
 }
 
-/// The partition answers the removal, or the mount does that by itself, too.
+/// The partition replies to the removal, or the mount acknowledges that locally, too.
 /// Checks: PROTOCOL 63; SEMANTICS removals-after-close.
 #[tokio::test(start_paused = true)]
 async fn a_power_cut_never_takes_a_copy_and_its_original() {

@@ -1,35 +1,35 @@
-//! A cluster of one partition in this process: what a metanode's leader does, without raft and network. It counts what
-//! it is asked.
+//! A cluster of one partition in this process: what a metanode's leader does, without raft and network. It counts the
+//! requests that it receives.
 
 use crate::rng::Random;
 use async_trait::async_trait;
 use bytes::Bytes;
 use fusefs_data_path::{
-    AnswerRecords, Replay,
+    Replay, WriteBehindRecords,
     journal::{FILE_BYTES_MIN, FILES_MIN, Journal, JournalSettings, RecoveryMode, create_files},
     object::MemoryStore,
 };
-use fusefs_fuse_client::meta::{Holders, Meta, Partitions};
+use fusefs_fuse_client::meta::{Meta, Partitions, SessionListener};
 use fusefs_fuse_client::{
     Vfs, VfsSettings,
     delegations::{DelegationPace, DelegationParts, Delegations},
     vfs::{VfsParts, handle::OpenTable},
 };
 use fusefs_meta_state::{
-    Asked, CommandOutcome, Lent, LockQueue, LockReleases, LogPos, NameChange, NameLeases, Partition, PartitionConfig,
-    WantedLock, record::BlobKey, txn::Work,
+    Asked, CommandOutcome, DelegatedDir, LockQueue, LockReleases, LogPos, NameChange, NameLeases, Partition,
+    PartitionConfig, WantedLock, record::BlobKey, txn::Work,
 };
 use fusefs_types::{
     Clock, FsError, FsResult, Hlc, Ino, KeyRange, PartitionId, SessionId, Source, Token, VolumeId,
-    answered::{AnsweredBatch, AnsweredBody, BatchAnswer},
     cluster::{PartitionInfo, VolumeMap, VolumeSpace},
     command::{Body, Command},
     ids::{Incarnation, MountId, OpId, Origin},
     lock::LockTurn,
     ops::*,
     quota::{Amount, QuotaStep},
-    stream::CallBack,
+    stream::Recall,
     txn::Internal,
+    write_behind::{WriteBehindBatch, WriteBehindBody, WriteBehindReply},
 };
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -97,10 +97,10 @@ struct State {
 
 pub struct Cluster {
     state: Mutex<State>,
-    holders: Mutex<BTreeMap<SessionId, Arc<dyn Holders>>>,
+    listener: Mutex<BTreeMap<SessionId, Arc<dyn SessionListener>>>,
     /// Sessions that are cut off: they cannot say what they hold.
     silent: Mutex<BTreeSet<SessionId>>,
-    deaf: AtomicBool,
+    inbound_blocked: AtomicBool,
     /// Calls that were told that it is their turn.
     pub told: AtomicU64,
     pub clock: Arc<TestClock>,
@@ -117,7 +117,7 @@ pub struct Cluster {
     pub delegation_memory: AtomicU64,
     /// The machine of the next client has lost its power since the journal was written.
     pub rebooted: AtomicBool,
-    /// A planted bug: changes of names wait for no lease.
+    /// An injected bug: changes of names wait for no lease.
     pub ignores_leases: AtomicBool,
     /// With it, each request and each reply takes up to 2 ms.
     pub latency: Mutex<Option<Random>>,
@@ -153,7 +153,7 @@ impl Cluster {
             hash_key: HASH_KEY,
         })
         .unwrap();
-        Arc::new(Cluster {
+        let cluster = Arc::new(Cluster {
             state: Mutex::new(State {
                 p,
                 index: 0,
@@ -163,9 +163,9 @@ impl Cluster {
                 releases: LockReleases::default(),
                 begun: tokio::time::Instant::now(),
             }),
-            holders: Mutex::default(),
+            listener: Mutex::default(),
             silent: Mutex::default(),
-            deaf: AtomicBool::new(false),
+            inbound_blocked: AtomicBool::new(false),
             told: AtomicU64::new(0),
             clock: Arc::new(TestClock::default()),
             store: Arc::new(MemoryStore::default()),
@@ -177,7 +177,9 @@ impl Cluster {
             rebooted: AtomicBool::default(),
             ignores_leases: AtomicBool::default(),
             latency: Mutex::default(),
-        })
+        });
+        cluster.internal(Internal::SetLevel { level: fusefs_types::ops::FLOOR_LEVEL });
+        cluster
     }
 
     /// A client with default validities (1 s).
@@ -186,7 +188,7 @@ impl Cluster {
     }
 
     pub fn client_with(self: &Arc<Self>, change: impl FnOnce(&mut VfsSettings)) -> Client {
-        let session = SessionId(100 + self.holders.lock().len() as u128);
+        let session = SessionId(100 + self.listener.lock().len() as u128);
         self.client_of(session, 1, change)
     }
 
@@ -238,11 +240,11 @@ impl Cluster {
         let mode = if self.rebooted.load(Ordering::Relaxed) { RecoveryMode::Prefix } else { RecoveryMode::SameBoot };
         let mut journal = self.journal.lock().take().map(|dir| open_journal_as(&dir, settings.mount, session, mode));
         let delegating = journal.as_mut().filter(|_| self.delegating.load(Ordering::Relaxed));
-        let answers: Arc<dyn Meta> = match delegating {
+        let replies: Arc<dyn Meta> = match delegating {
             Some(journal) => Arc::new(Delegations::with_pace(
                 DelegationParts {
                     meta: meta.clone(),
-                    records: AnswerRecords::of(journal),
+                    records: WriteBehindRecords::of(journal),
                     clock: clock.clone(),
                     session,
                     token,
@@ -257,7 +259,7 @@ impl Cluster {
             )),
             None => meta.clone(),
         };
-        let parts = VfsParts { settings, meta: answers, store, data, clock, session, incarnation, open, journal };
+        let parts = VfsParts { settings, meta: replies, store, data, clock, session, incarnation, open, journal };
         Client { vfs: Arc::new(Vfs::new(parts)), meta, unique: AtomicU64::new(2) }
     }
 
@@ -280,23 +282,23 @@ impl Cluster {
             let (now_ms, State { p, queue, .. }) = (state.now_ms(), &mut *state);
             inos.iter().flat_map(|ino| queue.turns(p, *ino, now_ms)).collect()
         };
-        for wanted in turns.iter().filter(|_| !self.deaf.load(Ordering::SeqCst)) {
-            let holder = self.holders.lock().get(&wanted.session).cloned();
-            let turn = LockTurn { ino: wanted.ino, owner: Some(wanted.owner) };
+        for wanted in turns.iter().filter(|_| !self.inbound_blocked.load(Ordering::SeqCst)) {
+            let holder = self.listener.lock().get(&wanted.session).cloned();
+            let turn = LockTurn { ino: wanted.ino, owner: wanted.owner };
             holder.iter().for_each(|holder| holder.locks_freed(&[turn]));
             self.told.fetch_add(1, Ordering::SeqCst);
         }
     }
 
     /// Asks sessions for directories that are in the way of a request; false = there are none.
-    fn call_back(&self, in_the_way: impl FnOnce(&Partition) -> Vec<Lent>) -> bool {
-        let lent = in_the_way(&self.state.lock().p);
-        for Lent { dir, delegation, session } in &lent {
-            let holder = self.holders.lock().get(session).cloned();
-            let asked = CallBack { group: PARTITION, delegation: *delegation, dirs: vec![*dir], all: false };
-            holder.iter().for_each(|holder| holder.called_back(&asked));
+    fn recall(&self, in_the_way: impl FnOnce(&Partition) -> Vec<DelegatedDir>) -> bool {
+        let delegated = in_the_way(&self.state.lock().p);
+        for DelegatedDir { dir, delegation, session } in &delegated {
+            let holder = self.listener.lock().get(session).cloned();
+            let asked = Recall { group: PARTITION, delegation: *delegation, dirs: vec![*dir], all: false };
+            holder.iter().for_each(|holder| holder.recalled(&asked));
         }
-        !lent.is_empty()
+        !delegated.is_empty()
     }
 
     /// A new leader: it remembers no call that waits.
@@ -308,7 +310,7 @@ impl Cluster {
         self.apply(Body::Internal(internal));
     }
 
-    /// The next client answers changes of names by itself. Its journal is in the returned directory.
+    /// The next client acknowledges changes of names locally. Its journal is in the returned directory.
     pub fn delegate(&self) -> tempfile::TempDir {
         self.raise();
         self.delegating.store(true, Ordering::Relaxed);
@@ -331,15 +333,9 @@ impl Cluster {
         self.state.lock().apply(&ahead, Body::Internal(Internal::SetLevel { level }));
     }
 
-    /// The leader revokes all delegations.
-    pub fn revoke(&self) {
-        let living: Vec<u64> = self.state.lock().p.living_delegations().collect();
-        living.into_iter().for_each(|delegation| self.internal(Internal::Revoke { delegation, term: 1 }));
-    }
-
     /// Whether a session has this directory for itself.
     pub fn is_delegated(&self, dir: Ino) -> bool {
-        self.state.lock().p.lent(dir).is_some()
+        self.state.lock().p.delegated_dir(dir).is_some()
     }
 
     /// The master ends a session.
@@ -348,13 +344,13 @@ impl Cluster {
     }
 
     /// Gives a directory a quota, as `fusefs quota set` does, and does the leader's work for it.
-    pub fn set_quota(&self, top: Ino, limit: Amount) {
+    pub fn set_quota(&self, root_dir: Ino, limit: Amount) {
         let step = |step| self.internal(Internal::Quota(step));
-        step(QuotaStep::Limit { top, limit: Some(limit) });
+        step(QuotaStep::Limit { root_dir, limit: Some(limit) });
         let known = self.state.lock().p.read(SessionId(0), &Read::Quotas { project: 0 });
         let Ok(ReadReply::Quotas(trees)) = known else { panic!("{known:?}") };
-        let project = trees.iter().find(|tree| tree.top == top).unwrap().project;
-        step(QuotaStep::Top { top, project });
+        let project = trees.iter().find(|tree| tree.root_dir == root_dir).unwrap().project;
+        step(QuotaStep::RootDir { root_dir, project });
         while self.state.lock().p.txn_work().contains(&Work::Sort) {
             step(QuotaStep::Sort { sorted: None });
         }
@@ -370,7 +366,7 @@ impl Cluster {
 
     /// Loses all events from now on.
     pub fn lose_events(&self) {
-        self.deaf.store(true, Ordering::SeqCst);
+        self.inbound_blocked.store(true, Ordering::SeqCst);
     }
 
     /// What the leader's background work does about orphans.
@@ -378,15 +374,15 @@ impl Cluster {
         loop {
             let (work, orphans) = {
                 let state = self.state.lock();
-                (state.p.gc_work(), state.p.nameless(Ino(0), usize::MAX).0)
+                (state.p.gc_work(), state.p.list_orphans(Ino(0), usize::MAX).0)
             };
             // All sessions are asked about each orphan, and again after the next call about one that is held.
-            let holders: Vec<_> = self.holders.lock().values().cloned().collect();
+            let listener: Vec<_> = self.listener.lock().values().cloned().collect();
             let all_answer = self.silent.lock().is_empty();
             let free: Vec<Ino> = orphans
                 .iter()
                 .map(|o| o.ino)
-                .filter(|ino| all_answer && !holders.iter().any(|h| h.holds(*ino)))
+                .filter(|ino| all_answer && !listener.iter().any(|h| h.holds(*ino)))
                 .collect();
             let mut progress = !free.is_empty();
             self.internal(Internal::FreeUnheld { inos: free, term: 1 });
@@ -418,7 +414,7 @@ impl State {
         let now_ms = self.now_ms();
         self.queue.may_try(&self.p, wanted, now_ms)
     }
-    /// The question of a call that waits for a lock.
+    /// The query of a call that waits for a lock.
     fn ask_for_turn(&mut self, wanted: &WantedLock, ask: LockAsk) -> FsResult<ReadReply> {
         let LockAsk::Waits { ticket } = ask else {
             self.queue.leave(wanted);
@@ -479,7 +475,7 @@ pub struct FakeMeta {
     lag: AtomicBool,
     /// How its metanodes refuse copyrange and reserve, which some of them do not know.
     pub copies_refused: Mutex<Option<FsError>>,
-    /// So many answers to batches will not arrive.
+    /// So many replies to batches will not arrive.
     pub answers_lost: AtomicU64,
     /// The first operation of the next batch is another one when it arrives, which the partition must refuse.
     pub spoilt: AtomicBool,
@@ -492,10 +488,10 @@ pub struct FakeMeta {
 /// Turns of the runtime that a call takes with [`FakeMeta::set_lag`].
 const LAG: u32 = 20;
 
-/// Where a cluster that does not answer is stuck.
+/// Where a cluster that does not respond is stuck.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Hold {
-    /// Questions wait.
+    /// Queries wait.
     pub reads: bool,
     /// Mutations wait before they are executed.
     pub writes: bool,
@@ -562,7 +558,7 @@ impl FakeMeta {
         // An error means that this client is gone.
         let _ = held.wait_for(|h| !stuck(h)).await;
     }
-    fn answer(&self, read: &Read) -> FsResult<ReadReply> {
+    fn reply(&self, read: &Read) -> FsResult<ReadReply> {
         let mut state = self.cluster.state.lock();
         match *read {
             Read::GetLock { ino, owner, start, end, write, ask } if ask != LockAsk::Once => {
@@ -576,6 +572,17 @@ impl FakeMeta {
                     && state.p.may_lease(self.session, parent)
                 {
                     state.leases.grant(parent, self.session, now_ms + LEASE_MS);
+                    *lease_ms = LEASE_MS as u32;
+                }
+                reply
+            }
+            Read::LeaseEntries { ref entries, .. } => {
+                let now_ms = self.cluster.clock.boot_ns().div_ceil(1_000_000);
+                let mut reply = state.read(self.session, read);
+                if let Ok(ReadReply::EntryLeases { granted, lease_ms }) = &mut reply {
+                    for ((dir, name, _), is_granted) in entries.iter().zip(granted) {
+                        *is_granted &= state.leases.grant_entry((*dir, name), self.session, now_ms, now_ms + LEASE_MS);
+                    }
                     *lease_ms = LEASE_MS as u32;
                 }
                 reply
@@ -615,7 +622,7 @@ impl Meta for FakeMeta {
         let mut outcome = loop {
             let outcome = self.cluster.apply(Body::Client(caller.clone(), write.clone()));
             let waits = matches!(outcome, CommandOutcome::Client(Err(FsError::Conflict)))
-                && self.cluster.call_back(|p| p.in_the_way(Asked::Write(&write)));
+                && self.cluster.recall(|p| p.in_the_way(Asked::Write(&write)));
             if !waits {
                 break outcome;
             }
@@ -644,12 +651,12 @@ impl Meta for FakeMeta {
         self.count(read.name());
         self.through().await;
         self.pass(|h| h.reads).await;
-        let is_own = |lent: &Lent| lent.session == self.session;
+        let is_own = |delegated: &DelegatedDir| delegated.session == self.session;
         let in_the_way = |p: &Partition| p.in_the_way(Asked::Read(&read)).into_iter().filter(|l| !is_own(l)).collect();
-        while self.cluster.call_back(in_the_way) {
+        while self.cluster.recall(in_the_way) {
             tokio::time::sleep_until(tokio::time::Instant::now() + RETURN_PAUSE).await;
         }
-        let reply = self.answer(&read);
+        let reply = self.reply(&read);
         if let Read::GetLock { ino, ask: LockAsk::Leaves, .. } = read {
             self.cluster.tell_turns(&[ino]);
         }
@@ -673,7 +680,7 @@ impl Meta for FakeMeta {
         self.cluster.state.lock().p.level()
     }
     fn is_delegated_elsewhere(&self, dir: Ino) -> bool {
-        self.cluster.state.lock().p.lent(dir).is_some_and(|lent| lent.session != self.session)
+        self.cluster.state.lock().p.delegated_dir(dir).is_some_and(|delegated| delegated.session != self.session)
     }
     fn lease_valid(&self) -> bool {
         self.leased.load(Ordering::SeqCst)
@@ -694,8 +701,8 @@ impl Meta for FakeMeta {
         self.journal.fetch_add(1, Ordering::Relaxed)
     }
     fn resume_commits(&self, _unfinished: &[u64]) {}
-    fn set_holders(&self, holders: Arc<dyn Holders>) {
-        self.cluster.holders.lock().insert(self.session, holders.clone());
+    fn set_listener(&self, listener: Arc<dyn SessionListener>) {
+        self.cluster.listener.lock().insert(self.session, listener.clone());
         self.cluster.silent.lock().remove(&self.session);
         self.cluster.settle();
     }
@@ -708,12 +715,12 @@ impl Partitions for FakeMeta {
         let partition = PartitionInfo { id: PARTITION, volume: VOLUME, ranges, members: Vec::new(), leader: None };
         VolumeMap { volume: VOLUME, generation: 1, partitions: vec![partition] }
     }
-    async fn send_answered(
+    async fn send_write_behind(
         &self,
         _partition: PartitionId,
-        batch: &AnsweredBatch,
+        batch: &WriteBehindBatch,
         _opened: &[Ino],
-    ) -> FsResult<BatchAnswer> {
+    ) -> FsResult<WriteBehindReply> {
         self.count("answered");
         self.pass(|h| h.writes).await;
         self.through().await;
@@ -723,19 +730,19 @@ impl Partitions for FakeMeta {
         let mut batch = batch.clone();
         if let Some(first) = batch.ops.first_mut().filter(|_| self.spoilt.swap(false, Ordering::SeqCst)) {
             let name = fusefs_types::Name::new("never made").unwrap();
-            first.body = AnsweredBody::Write(Write::Unlink(Unlink { parent: Ino::ROOT, name, directory: false }));
+            first.body = WriteBehindBody::Write(Write::Unlink(Unlink { parent: Ino::ROOT, name, directory: false }));
         }
-        let outcome = self.cluster.apply(Body::Answered(batch));
+        let outcome = self.cluster.apply(Body::WriteBehind(batch));
         self.cluster.settle();
         self.pass(|h| h.replies).await;
-        let CommandOutcome::Answered(answer) = outcome else { panic!("{outcome:?}") };
-        if let Ok(answer) = &answer {
-            assert_eq!(answer.differs, 0, "the partition has another result than the application was told");
+        let CommandOutcome::WriteBehind(reply) = outcome else { panic!("{outcome:?}") };
+        if let Ok(reply) = &reply {
+            assert_eq!(reply.differs, 0, "the partition has another result than the application was told");
         }
         let lost = |left: u64| left.checked_sub(1);
         match self.answers_lost.fetch_update(Ordering::SeqCst, Ordering::SeqCst, lost) {
             Ok(_) => Err(FsError::Unavailable),
-            Err(_) => answer,
+            Err(_) => reply,
         }
     }
 }

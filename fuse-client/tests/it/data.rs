@@ -59,10 +59,12 @@ async fn the_partition_hears_of_each_truncation_that_cuts_something() {
     let cluster = Cluster::new();
     let a = cluster.client();
     let (attr, fh) = a.create("f").await.unwrap();
-    for cuts in 1..4 {
+    let mut before = 0;
+    for _ in 0..3 {
         a.pwrite(attr.ino, fh, 0, b"nobody else has this", 0).await.unwrap();
         let after = a.truncate("f", 0).await.unwrap();
-        assert_eq!((after.size, after.trunc_seq), (0, cuts));
+        assert!(after.size == 0 && after.trunc_seq > before, "{after:?}");
+        before = after.trunc_seq;
     }
     a.close(attr.ino, fh).await.unwrap();
 }
@@ -100,7 +102,7 @@ async fn a_copy_inside_a_partition_stores_nothing() {
     assert_eq!(within(0, 9, 10).await, Err(FsError::Invalid), "the ranges overlap");
     assert_eq!(within(0, 10, 10).await, Ok(10));
     assert_eq!(b.get("copy").await.unwrap()[10..20], data[..10]);
-    // This metanode is of an earlier version, or another one is: the bytes go through the client.
+    // The partition cannot share them, so the bytes go through the client.
     for (name, refused) in [("old", FsError::Invalid), ("mixed", FsError::NotSupported)] {
         *a.meta.copies_refused.lock() = Some(refused);
         let (second, to) = a.create(name).await.unwrap();

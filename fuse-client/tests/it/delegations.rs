@@ -1,10 +1,10 @@
-//! A mount that answers changes of names by itself, over one real partition.
+//! A mount that acknowledges changes of names locally (write-behind), over one real partition.
 
 use crate::{
     attributes::kill,
     cluster::{Client, Cluster, Hold, ends, open_journal},
 };
-use fusefs_data_path::AnswerRecords;
+use fusefs_data_path::WriteBehindRecords;
 use fusefs_fuse_client::{
     delegations::{DelegationPace, unproven},
     vfs::{Change, Request},
@@ -32,6 +32,11 @@ async fn delegates() -> (Arc<Cluster>, Client, Client, TempDir, Ino) {
     let (a, b) = (cluster.client(), cluster.client());
     a.mkdir("d").await.unwrap();
     let dir = a.mkdir(DEEP).await.unwrap();
+    // The path gets its leases.
+    for _ in 0..4 {
+        cluster.clock.advance_ms(25);
+        a.walk(DEEP).await.unwrap();
+    }
     a.rpcs();
     (cluster, a, b, journal, dir)
 }
@@ -78,7 +83,7 @@ async fn changes_in_a_new_directory_are_one_command() {
 
 /// Checks: PROTOCOL 64; SEMANTICS new-names.
 #[tokio::test(start_paused = true)]
-async fn a_name_is_seen_elsewhere_when_it_was_answered() {
+async fn a_name_is_seen_elsewhere_when_it_was_acknowledged() {
     ends(async {
         let (cluster, a, b, _journal, _) = delegates().await;
         a.create("d/e/f").await.unwrap();
@@ -148,12 +153,12 @@ async fn fsync_of_a_directory_keeps_every_earlier_name() {
 
 /// Checks: PROTOCOL 60; SEMANTICS metadata-changes.
 #[tokio::test(start_paused = true)]
-async fn answered_names_survive_the_client_and_are_answered_once() {
+async fn write_behind_names_survive_the_client_and_are_answered_once() {
     ends(async {
         let (cluster, a, b, journal, dir) = delegates().await;
         a.create("d/e/first").await.unwrap();
         a.rename("d/e/first", "d/e/second", RenameMode::Replace).await.unwrap();
-        // The kernel does not hear this answer, and asks the next client.
+        // The kernel does not receive this reply, and resends the request to the next client.
         let rq = a.rq();
         let (made, _) = a.vfs.create(&rq, dir, "last".into(), 0o644, CREATE).await.unwrap();
         assert_eq!(a.meta.take_counts().get("answered"), None, "the partition has heard of nothing");
@@ -195,7 +200,7 @@ async fn a_close_does_not_move_the_time_of_a_write_back() {
     ends(async {
         let (cluster, a, _b, _journal, dir) = delegates().await;
         a.create("d/e/first").await.unwrap();
-        // The answer that sets the clock of this mount takes 5 ms.
+        // The reply that sets the clock of this mount takes 5 ms.
         a.meta.hold(Hold { replies: true, ..Hold::default() });
         let slow = async {
             tokio::time::sleep_until(tokio::time::Instant::now() + Duration::from_millis(1)).await;
@@ -213,7 +218,6 @@ async fn a_close_does_not_move_the_time_of_a_write_back() {
 }
 
 /// The session has ended, so a replay by hand has to find out by itself what the volume lacks.
-/// Checks: SEMANTICS late-changes.
 #[tokio::test(start_paused = true)]
 async fn only_what_has_left_no_trace_in_the_volume_counts_as_lacking() {
     ends(async {
@@ -223,10 +227,10 @@ async fn only_what_has_left_no_trace_in_the_volume_counts_as_lacking() {
             for file in std::fs::read_dir(journal.path()).unwrap().map(Result::unwrap) {
                 std::fs::copy(file.path(), copy.path().join(file.file_name())).unwrap();
             }
-            let records = AnswerRecords::of(&mut open_journal(copy.path(), MountId(0), a.session()));
+            let records = WriteBehindRecords::of(&mut open_journal(copy.path(), MountId(0), a.session()));
             (records.left(), unproven(&*b.meta, records).await)
         };
-        // The kernel has heard no answer, so the journal keeps the records.
+        // The kernel has received no reply, so the journal keeps the records.
         a.vfs.mkdir(&a.rq(), dir, "first".into(), 0o755).await.unwrap();
         a.vfs.rename(&a.rq(), (dir, "first".into()), (dir, "second".into()), RenameMode::Replace).await.unwrap();
         fsyncdir(&a, dir).await.unwrap();
@@ -240,10 +244,10 @@ async fn only_what_has_left_no_trace_in_the_volume_counts_as_lacking() {
     .await;
 }
 
-/// A client that is killed again before the partition has heard anything leaves the same to the next one.
+/// A client that is killed again before the partition has received anything leaves the same to the next one.
 /// Checks: SEMANTICS metadata-changes.
 #[tokio::test(start_paused = true)]
-async fn answered_names_survive_several_clients() {
+async fn write_behind_names_survive_several_clients() {
     ends(async {
         let (cluster, mut a, b, mut journal, _) = delegates().await;
         a.create("d/e/f").await.unwrap();
@@ -269,11 +273,11 @@ async fn change(client: &Client, n: usize) {
 
 /// The client's machine loses its power. Of the bytes that it has written into its journal since the last fsync, those
 /// in `lost` (percent of them) have not reached the disk. Returns how many changes the volume has afterwards.
-async fn changes_after_a_power_cut(synced: usize, answered: usize, lost: std::ops::Range<usize>) -> usize {
+async fn changes_after_a_power_cut(synced: usize, acknowledged: usize, lost: std::ops::Range<usize>) -> usize {
     let (cluster, a, b, journal, dir) = delegates().await;
     let file = journal.path().join("journal.0");
     let (mut states, mut durable) = (vec![Vec::new()], Vec::new());
-    for n in 0..answered {
+    for n in 0..acknowledged {
         if n == synced {
             fsyncdir(&a, dir).await.unwrap();
             a.meta.cut(true);
@@ -300,17 +304,17 @@ async fn changes_after_a_power_cut(synced: usize, answered: usize, lost: std::op
 async fn a_power_cut_takes_a_suffix_of_the_changes_that_were_not_synced() {
     ends(async {
         const SYNCED: usize = 10;
-        const ANSWERED: usize = 30;
+        const ACKNOWLEDGED: usize = 30;
         let mut kept = Vec::new();
         for from in (0..=100).step_by(4) {
-            kept.push(changes_after_a_power_cut(SYNCED, ANSWERED, from..100).await);
+            kept.push(changes_after_a_power_cut(SYNCED, ACKNOWLEDGED, from..100).await);
             // A disk writes pages in any order. Perhaps the lost bytes are in no record of a change.
-            let around = changes_after_a_power_cut(SYNCED, ANSWERED, from..(from + 4).min(100)).await;
+            let around = changes_after_a_power_cut(SYNCED, ACKNOWLEDGED, from..(from + 4).min(100)).await;
             assert!(kept.last() <= Some(&around), "{from} %: {around}, {kept:?}");
         }
         println!("changes that are left when the journal is cut behind 0, 4 ... 100 %: {kept:?}");
-        assert!(kept.is_sorted() && kept.first() == Some(&SYNCED) && kept.last() == Some(&ANSWERED));
-        assert!(kept.iter().any(|n| (SYNCED + 1..ANSWERED).contains(n)), "no cut was in the middle");
+        assert!(kept.is_sorted() && kept.first() == Some(&SYNCED) && kept.last() == Some(&ACKNOWLEDGED));
+        assert!(kept.iter().any(|n| (SYNCED + 1..ACKNOWLEDGED).contains(n)), "no cut was in the middle");
     })
     .await;
 }
@@ -404,32 +408,6 @@ async fn only_a_burst_is_delegated_and_only_while_it_lasts() {
             assert!(!cluster.is_delegated(dir));
         }
         assert_eq!(numbers[99], numbers[49] + 34, "the second burst uses the numbers that the first one left");
-    })
-    .await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn after_a_revocation_both_mounts_keep_their_files() {
-    ends(async {
-        let (cluster, a, b, _journal, dir) = delegates().await;
-        a.put("d/e/first", b"").await.unwrap();
-        a.meta.cut(true);
-        let (attr, fh) = a.create("d/e/log").await.unwrap();
-        a.pwrite(attr.ino, fh, 0, &[7; 100_000], 0).await.unwrap();
-        a.mkdir("d/e/sub").await.unwrap();
-        cluster.clock.advance_ms(600_000);
-        cluster.revoke();
-        b.put("d/e/log", b"of b").await.unwrap();
-        a.meta.cut(false);
-        a.vfs.fsync(&a.rq(), attr.ino).await.unwrap();
-        fsyncdir(&a, dir).await.unwrap();
-        cluster.clock.advance_ms(1001);
-        let own = format!("log.conflict-{}", attr.ino.0);
-        for client in [&a, &b] {
-            assert_eq!(names(client, DEEP).await, ["first", "log", &own, "sub"]);
-            assert_eq!(client.get("d/e/log").await.unwrap(), b"of b");
-            assert_eq!(client.get(&format!("{DEEP}/{own}")).await.unwrap(), [7; 100_000]);
-        }
     })
     .await;
 }

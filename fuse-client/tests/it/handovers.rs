@@ -54,7 +54,8 @@ impl Site {
         }
     }
 
-    /// The RPCs of a page that checks these files by their paths, and the modes that it sees.
+    /// The RPCs of a page that checks these files by their paths, beyond one for the lease on each directory, and the
+    /// modes that it sees.
     async fn page(&self, files: &[usize]) -> (u64, Vec<u16>) {
         self.here.rpcs();
         self.hand_over().await;
@@ -63,7 +64,9 @@ impl Site {
         for n in files {
             modes.push(self.here.walk(&format!("site/{}/{n}", n % DIRECTORIES)).await.unwrap().mode);
         }
-        (self.here.rpcs(), modes)
+        let counts = self.here.meta.take_counts();
+        let leases = counts.get("lookup").map_or(0, |lookups| (DIRECTORIES as u64).min(*lookups));
+        (counts.values().sum::<u64>() - leases, modes)
     }
 
     async fn stat(&self, ino: Ino) -> FsResult<Attr> {
@@ -89,6 +92,7 @@ async fn chmod(client: &Client, ino: Ino, mode: u16) {
 async fn check_page(site: &Site, files: &[usize], learning: usize) {
     for _ in 0..learning {
         site.page(files).await;
+        site.cluster.clock.advance_ms(25);
     }
     for (changed, mode) in [(7, 0o600), (150, 0o640), (299, 0o755)] {
         chmod(&site.other, site.files[files[changed]], mode).await;
@@ -103,10 +107,10 @@ async fn check_page(site: &Site, files: &[usize], learning: usize) {
 #[tokio::test(start_paused = true)]
 async fn a_page_of_consecutive_files_costs_few_rpcs_after_a_handover() {
     let files: Vec<usize> = (0..PAGE_FILES).collect();
-    check_page(&Site::new(PAGE_FILES).await, &files, 1).await;
+    check_page(&Site::new(PAGE_FILES).await, &files, 2).await;
 }
 
-/// The first page looks the names up, and the second one shows their order.
+/// The first page looks the names up, and the second one shows their order and takes leases.
 /// Checks: PROTOCOL 38.
 #[tokio::test(start_paused = true)]
 async fn a_page_of_scattered_files_costs_few_rpcs_after_a_handover() {

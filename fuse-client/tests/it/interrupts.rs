@@ -1,4 +1,4 @@
-//! Applications that are interrupted or killed while the cluster does not answer.
+//! Applications that are interrupted or killed while the cluster does not respond.
 
 use crate::cluster::{Cluster, Hold};
 use crate::kmount::Kept;
@@ -82,7 +82,7 @@ fn numbers_of_foreign_processes_mean_nothing() {
     let mut making = run("mkdir", &[], &dir.path().join("d"));
     until("the change waits", || process.serving.waiting() == 1);
     making.kill().unwrap();
-    // The interrupt is delivered before this question is: the kernel sends interrupts first. It needs no lock of the
+    // The interrupt is delivered before this query is: the kernel sends interrupts first. It needs no lock of the
     // directory, which the change has.
     nix::sys::statvfs::statvfs(dir.path()).unwrap();
     assert_eq!((process.serving.waiting(), making.try_wait().unwrap()), (1, None));
@@ -98,11 +98,11 @@ fn numbers_of_foreign_processes_mean_nothing() {
 
 extern "C" fn nothing(_: libc::c_int) {}
 
-/// A signal that a program handles does not make its calls fail while the cluster answers soon.
+/// A signal that a program handles does not make its calls fail while the cluster responds soon.
 /// Checks: SEMANTICS signals.
 #[test]
 #[allow(unsafe_code)]
-fn a_handled_signal_ends_a_question_only_after_a_patience() {
+fn a_handled_signal_ends_a_query_only_after_a_patience() {
     needs_fuse();
     let action = nix::sys::signal::SigAction::new(
         nix::sys::signal::SigHandler::Handler(nothing),

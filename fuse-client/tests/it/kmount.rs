@@ -2,7 +2,7 @@
 
 use fusefs_fuse_client::Vfs;
 use fusefs_fuse_client::fuse::kernel::{
-    InitOptions, InitRecord, InitRequest, Recovery, ServeSettings, Serving, handshake_with, serve,
+    InitOptions, InitRecord, Recovery, ServeSettings, Serving, handshake_with, serve,
 };
 use fusefs_mount_host::{
     point::{mountinfo, raise_read_ahead},
@@ -33,13 +33,13 @@ impl Kept {
         Kept::mount_with(point, slots, InitOptions::default())
     }
 
-    pub fn mount_with(point: &Path, slots: bool, options: impl Into<InitRequest>) -> io::Result<Kept> {
+    pub fn mount_with(point: &Path, slots: bool, options: InitOptions) -> io::Result<Kept> {
         let device = File::options().read(true).write(true).open("/dev/fuse")?;
         let text =
             format!("fd={},rootmode=40000,user_id=0,group_id=0,default_permissions,allow_other", device.as_raw_fd());
         let flags = nix::mount::MsFlags::empty();
         nix::mount::mount(Some("fusefs#test"), point, Some("fuse.fusefs"), flags, Some(text.as_str()))?;
-        raise_read_ahead(point); // before INIT is answered, as `attach` does
+        raise_read_ahead(point); // before the reply to INIT, as `attach` does
         let mut kept = None;
         let init = handshake_with(device.as_fd(), options, |record| {
             kept = Some(record.clone());

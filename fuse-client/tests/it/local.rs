@@ -214,7 +214,7 @@ async fn compare(seed: u64, inodes: Option<u64>, endings: &mut Endings) {
         // A refusal for a quota holds for a quarter of a second.
         cluster.clock.advance_ms(if inodes.is_some() { 300 } else { work.rng.below(300) as u64 });
         if work.rng.below(10) == 0 {
-            // In so long a time a client has told what it has answered by itself.
+            // In so long a time a client has sent its write-behind operations.
             clients[turn].vfs.sync_all().await.unwrap();
             turn = 1 - turn;
             cluster.clock.advance_ms(FORGOTTEN_MS);
@@ -230,7 +230,17 @@ async fn compare(seed: u64, inodes: Option<u64>, endings: &mut Endings) {
 /// Checks: PROTOCOL 59; SEMANTICS posix.
 #[tokio::test]
 async fn random_operations_do_what_a_local_directory_does() {
-    let (seeds, mut endings) = (sequences(3000), Endings::default());
+    compare_sequences(500).await;
+}
+
+#[tokio::test]
+#[ignore = "full: repeats a test with more seeds"]
+async fn many_random_operations_do_what_a_local_directory_does() {
+    compare_sequences(3000).await;
+}
+
+async fn compare_sequences(count: u64) {
+    let (seeds, mut endings) = (sequences(count), Endings::default());
     for seed in &seeds {
         compare(*seed, None, &mut endings).await;
     }
@@ -331,7 +341,7 @@ async fn a_large_directory_is_listed_once_each_whatever_changes_around() {
     names.dedup();
     assert_eq!(names.len(), 3000);
     assert!(!b.exists("d/first").await);
-    assert_eq!(b.rpcs(), 1, "takes a lease");
+    assert_eq!(b.rpcs(), 2, "takes leases on both directories");
     assert!(!b.exists("d/none").await && b.exists("d/f2999").await);
     assert_eq!(b.rpcs(), 0, "listed completely, attributes included");
     a.unlink("d/f7").await.unwrap();

@@ -343,7 +343,7 @@ async fn a_grant_that_races_an_interrupt_counts_or_is_taken_back() {
     assert!(b.counts().contains(&("setlock", 2)), "it was granted, and taken back");
     a.setlk(ino, all(P, LockOp::Write), false).await.unwrap();
     a.setlk(ino, all(P, LockOp::Unlock), false).await.unwrap();
-    // The answer comes within the grace: the lock is the application's.
+    // The reply comes within the grace: the lock is the application's.
     b.meta.cut(true);
     let (waiter, rq) = b.setlkw(ino, all(Q, LockOp::Write), false);
     quiet().await;
@@ -561,33 +561,24 @@ async fn what_was_written_under_a_lock_is_read_under_the_next() {
 
 /// Checks: SEMANTICS data-under-a-lock.
 #[tokio::test(start_paused = true)]
-async fn only_a_lock_that_comes_from_another_mount_costs_the_caches() {
+async fn a_lock_from_another_mount_shows_new_attributes_without_a_wait() {
     let cluster = Cluster::new();
     let (a, b) = two(&cluster);
     b.vfs.set_kernel_caches(Arc::new(Caches::default()));
     let ino = a.put("lock", b"").await.unwrap();
     a.put("f", b"").await.unwrap();
     cluster.clock.advance_ms(5_000);
-    // How long the lock took, and whether the name costs an RPC and may be kept by the kernel afterwards.
-    let turn = async |client: &Client| {
+    // How long the lock took, and the mode that a lookup shows afterwards.
+    let turn = async |client: &Client, mode| {
         client.look(Ino::ROOT, "f").await.unwrap();
         let begun = Instant::now();
         client.setlk(ino, all(P, LockOp::Write), true).await.unwrap();
-        let waited = begun.elapsed();
-        cluster.clock.advance_ms(waited.as_millis() as u64);
-        client.rpcs();
-        let is_kept = !client.look(Ino::ROOT, "f").await.unwrap().unwrap().entry_ttl.is_zero();
-        let rpcs = client.rpcs();
+        let seen = (begun.elapsed().as_millis(), client.walk("f").await.unwrap().mode);
+        client.set("f", fusefs_fuse_client::vfs::Change { mode: Some(mode), ..Default::default() }).await.unwrap();
         client.setlk(ino, all(P, LockOp::Unlock), true).await.unwrap();
-        (waited.as_secs(), rpcs, is_kept)
+        seen
     };
-    assert_eq!([turn(&b).await, turn(&b).await], [(0, 0, true); 2], "alone");
-    turn(&a).await;
-    assert_eq!(turn(&b).await, (1, 1, false), "the kernel's names have to expire");
-    turn(&a).await;
-    assert_eq!(turn(&b).await, (0, 1, false), "it has none");
-    cluster.clock.advance_ms(30_001);
-    assert_eq!(turn(&b).await, (0, 0, true), "alone again");
+    assert_eq!([turn(&b, 0o600).await, turn(&a, 0o640).await, turn(&b, 0).await], [(0, 0o644), (0, 0o600), (0, 0o640)]);
 }
 
 /// A kernel with bytes that a process has stored into a mapping. They come when it must drop its pages.

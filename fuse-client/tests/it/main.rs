@@ -20,7 +20,7 @@ mod leases;
 #[cfg(target_os = "linux")]
 mod linux;
 mod local;
-mod lock_circles;
+mod lock_cycles;
 mod locks;
 #[cfg(target_os = "linux")]
 mod mounted;

@@ -64,7 +64,7 @@ impl AnyMount {
             }
             AnyMount::Own(kept, serving) => {
                 let serving = serving.take().unwrap();
-                // Not after the unmount: the kernel does not wait for the answers to its last RELEASEs.
+                // Not after the unmount: the kernel does not wait for the replies to its last RELEASEs.
                 assert_eq!(serving.stats().late_replies.load(Relaxed), 0);
                 kept.unmount()?;
                 assert_eq!(serving.stats().dropped_replies.load(Relaxed), 0);
@@ -88,7 +88,7 @@ impl Rig {
     fn new(transport: Transport) -> Rig {
         Rig::with(transport, false, |_| {})
     }
-    /// `delegates`: the mount answers changes of names by itself.
+    /// `delegates`: the mount acknowledges changes of names locally.
     pub fn with(transport: Transport, delegates: bool, change: impl FnOnce(&mut VfsSettings)) -> Rig {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let inside = runtime.enter();
@@ -383,7 +383,7 @@ fn random_operations_through_the_kernel_do_what_a_local_directory_does() {
         let in_turn = is_own && seed.is_multiple_of(2);
         let settings = |s: &mut VfsSettings| {
             if in_turn {
-                (s.attr_validity, s.entry_validity, s.negative_validity) = Default::default();
+                (s.attr_validity, s.exact_names) = (Default::default(), true);
             }
         };
         // The attributes of a delegated directory reach others some milliseconds later.
@@ -433,9 +433,9 @@ fn two_mounts_are_close_to_open_consistent_on(transport: Transport) {
         assert_eq!(std::fs::read(r).unwrap(), [i; 5], "round {i}");
     }
     if transport != Transport::Fuser {
-        // Its own answers are never old, so that what it shows is what there is.
+        // Its own replies are never stale, so that what it shows is what there is.
         let (mut exact, at) = rig.second_with(|s| {
-            (s.attr_validity, s.entry_validity, s.negative_validity) = Default::default();
+            (s.attr_validity, s.exact_names) = (Default::default(), true);
         });
         sizes_and_names_are_those_of_the_open(rig.path(), at.path());
         exact.unmount().unwrap();

@@ -3,7 +3,7 @@
 use crate::{cluster::Cluster, kmount::Kept, mounted::needs_fuse};
 use bytes::Bytes;
 use fusefs_fuse_client::{
-    fuse::kernel::{InitOptions, InitRequest},
+    fuse::kernel::InitOptions,
     vfs::{Change, VfsSettings},
 };
 use fusefs_types::{FsError, ops::XattrMode};
@@ -21,17 +21,15 @@ fn mode(mode: u16) -> Change {
     Change { mode: Some(mode), ..Change::default() }
 }
 
-/// As the mount of a fuse pod, whose kernel clears only the bits that it knows.
 /// Checks: SEMANTICS set-id-bits.
 #[test]
-fn a_portable_mount_clears_bits_that_were_set_while_the_file_was_open() {
+fn a_mount_clears_bits_that_were_set_while_the_file_was_open() {
     needs_fuse();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let (_inside, dir) = (runtime.enter(), tempfile::tempdir().unwrap());
     let cluster = Cluster::new();
     let (here, there) = (cluster.client(), cluster.client());
-    let request = InitRequest { options: InitOptions::default(), portable: true };
-    let mut kept = Kept::mount_with(dir.path(), false, request).unwrap();
+    let mut kept = Kept::mount_with(dir.path(), false, InitOptions::default()).unwrap();
     let serving = kept.serve(here.vfs.clone(), runtime.handle().clone(), false);
     let set_there = |name: &str| {
         runtime.block_on(there.set(name, mode(0o6777))).unwrap();

@@ -267,7 +267,7 @@ async fn two_fallocates_of_one_mount_do_not_get_the_same_space() {
     let full = limited_file(&cluster, [&a, &a], "tree").await;
     let (one, other) = (a.create("d/one").await.unwrap(), a.create("d/other").await.unwrap());
     let allocate = async |ino, fh| a.vfs.fallocate(&a.rq(), ino, fh, 0, 6 * MIB, 0).await;
-    // Questions overtake the first reservation. The paused clock goes on when both calls wait.
+    // Queries overtake the first reservation. The paused clock goes on when both calls wait.
     a.meta.hold(Hold { writes: true, ..Hold::default() });
     let release = async {
         sleep_until(Instant::now() + Duration::from_secs(1)).await;
@@ -286,7 +286,7 @@ async fn fallocate_keeps_what_others_write_meanwhile() {
     let (a, b) = (cluster.client(), cluster.client());
     let (attr, ours) = a.create("f").await.unwrap();
     let (ino, theirs) = b.open("f", libc::O_RDWR).await.unwrap();
-    // More extents than one command passes, of which the first client has not heard. Then bytes that come later.
+    // More extents than one command passes, of which the first client has not learned. Then bytes that come later.
     for n in 0..RECORDS {
         b.pwrite(ino, theirs, n * APART, b"x", 0).await.unwrap();
     }
@@ -301,9 +301,4 @@ async fn fallocate_keeps_what_others_write_meanwhile() {
     want[1] = b'y';
     assert!(a.get("f").await.unwrap() == want);
     assert_eq!(cluster.usage().bytes, RECORDS * APART);
-
-    // Some metanode is of an earlier version.
-    *a.meta.copies_refused.lock() = Some(FsError::NotSupported);
-    a.vfs.fallocate(&a.rq(), ino, ours, 0, 20 * MIB, 0).await.unwrap();
-    assert_eq!(a.walk("f").await.map(|attr| (attr.size, attr.allocated)), Ok((20 * MIB, RECORDS * APART)));
 }

@@ -164,7 +164,7 @@ fn a_client_that_dies_again_and_again_is_not_noticed() {
     }
 }
 
-/// The negative control: half of what was left unanswered had been done.
+/// The negative control: half of the requests that were left without a reply had been executed.
 #[test]
 fn successors_that_do_not_know_what_was_done_are_noticed() {
     needs_fuse();

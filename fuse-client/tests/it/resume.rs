@@ -1,5 +1,5 @@
 //! One process of a mount "dies" with requests in its hands, the next one finishes them: both recovery modes, no
-//! application error. The dying process plays dead ([`Serving::abandon`]); what it held is unanswered in the kernel.
+//! application error. The dying process plays dead ([`Serving::abandon`]); what it held is outstanding in the kernel.
 
 use crate::cluster::{Client, Cluster, Hold};
 use crate::kmount::{DEADLINE, Kept, unmount};
@@ -63,7 +63,7 @@ impl Process {
         Process { client, serving, runtime }
     }
     /// Ends it as a SIGKILL would, while applications go on. Each reader takes one more request along; should all
-    /// applications wait already, these are the questions of two more, which end with the successor.
+    /// applications wait already, these are the queries of two more, which end with the successor.
     pub fn die_at_work(self, root: &Path) -> (Client, [JoinHandle<bool>; 2]) {
         self.serving.abandon();
         let last = [1, 2].map(|i| {
@@ -118,8 +118,8 @@ fn changes(root: &Path) -> Vec<(&'static str, App)> {
     ]
 }
 
-/// Questions and writes.
-fn questions(root: &Path, written: &Arc<File>, read: &Arc<File>) -> Vec<(&'static str, App)> {
+/// Queries and writes.
+fn queries(root: &Path, written: &Arc<File>, read: &Arc<File>) -> Vec<(&'static str, App)> {
     let (listed, opened) = (root.join("listed"), root.join("opened/name"));
     let (written, read) = (written.clone(), read.clone());
     let write = move || {
@@ -177,10 +177,10 @@ fn killed_once(slots: bool, dedupe: bool) -> Vec<(&'static str, io::Result<()>)>
     meta.hold(Hold { replies: true, ..Hold::default() });
     let mut apps = changes(&root);
     until("the changes wait", || first.serving.waiting() == apps.len());
-    // Everything known has become old: questions have to be asked, and are not answered.
+    // Everything cached has become stale: queries have to be sent, and get no reply.
     cluster.clock.advance_ms(1001);
     meta.hold(Hold { reads: true, replies: true, ..Hold::default() });
-    apps.extend(questions(&root, &written, &read));
+    apps.extend(queries(&root, &written, &read));
     until("all wait", || first.serving.waiting() == apps.len());
     let waiting = apps.len() as u64;
     let (old, last) = first.die(&root);
@@ -223,7 +223,7 @@ fn requests_of_a_dead_process_are_finished_by_the_next() {
     }
 }
 
-/// The negative control: requests that were executed and not answered are executed again under other names.
+/// The negative control: requests that were executed and not replied to are executed again under other names.
 #[test]
 fn without_the_stored_replies_applications_see_ghosts() {
     needs_fuse();
@@ -254,7 +254,7 @@ fn an_unanswered_init_is_answered_by_the_next() {
                 *kept = Some(record.clone());
                 Err(io::Error::other("died"))
             };
-            // Without `slots` as well, since newer kernels send requests again only after the answer to INIT.
+            // Without `slots` as well, since newer kernels send requests again only after the reply to INIT.
             handshake_in_slots(device_fd(), InitOptions::default(), file.try_clone().unwrap(), slots, keep)
         };
         // The first died before its record was kept, the second before its reply was written.
@@ -350,7 +350,7 @@ fn notifications_reach_the_kernel() {
     let runtime = runtime();
     let inside = runtime.enter();
     let hour = Duration::from_secs(3600);
-    let client = cluster.client_with(|s| (s.attr_validity, s.entry_validity) = (hour, hour));
+    let client = cluster.client_with(|s| s.attr_validity = hour);
     drop(inside);
     let serving = kept.serve(client.vfs.clone(), runtime.handle().clone(), false);
     let (path, notifier) = (dir.path().join("f"), serving.notifier());
@@ -364,17 +364,17 @@ fn notifications_reach_the_kernel() {
         counted.load(Relaxed)
     };
     asked("warm up");
-    assert_eq!(asked("cached"), 0);
+    assert_eq!(asked("only the lookup"), 1);
     notifier.send(&Notification::InvalInode { ino, offset: 0, len: 0 }).unwrap();
-    assert_eq!(asked("attributes"), 1);
+    assert_eq!(asked("it brings the attributes"), 1);
     let name = bytes::Bytes::from_static(b"f");
-    for expire_only in [false, true] {
-        notifier.send(&Notification::InvalEntry { parent: Ino::ROOT, name: name.clone(), expire_only }).unwrap();
-        assert!(asked("name") >= 1, "expire only: {expire_only}");
-        assert_eq!(asked("cached again"), 0);
-    }
+    let open = File::open(&path).unwrap();
+    notifier.send(&Notification::InvalEntry { parent: Ino::ROOT, name: name.clone() }).unwrap();
+    let link = std::fs::read_link(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&open))).unwrap();
+    assert!(link.ends_with("f (deleted)"), "{link:?}");
+    drop(open);
     let none = bytes::Bytes::from_static(b"none");
-    notifier.send(&Notification::InvalEntry { parent: Ino::ROOT, name: none, expire_only: false }).unwrap();
+    notifier.send(&Notification::InvalEntry { parent: Ino::ROOT, name: none }).unwrap();
     let (open, mut four) = (File::open(&path).unwrap(), [0; 4]);
     for want in [b"1234", b"abcd"] {
         open.read_exact_at(&mut four, 0).unwrap();

@@ -26,7 +26,7 @@ pub fn seeds(count: u64) -> Vec<u64> {
     }
 }
 
-/// Whether the mount of a random test answers changes of names by itself: with each `nth` seed, and with all of them
+/// Whether the mount of a random test acknowledges changes of names locally: with each `nth` seed, and with all of them
 /// where `FUSEFS_TEST_DELEGATIONS` is 1.
 pub fn delegates(seed: u64, nth: u64) -> bool {
     seed.is_multiple_of(nth) || std::env::var_os("FUSEFS_TEST_DELEGATIONS").is_some_and(|set| set == "1")

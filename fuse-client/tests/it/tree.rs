@@ -2,7 +2,7 @@
 
 use crate::cluster::{Client, NOT_FOUND};
 use bytes::Bytes;
-use fusefs_fuse_client::vfs::{Change, EntryAnswer, Lookup};
+use fusefs_fuse_client::vfs::{Change, EntryReply, Lookup};
 use fusefs_types::{Attr, FsError, FsResult, Ino, ops::RenameMode};
 
 fn b(s: &str) -> Bytes {
@@ -10,8 +10,12 @@ fn b(s: &str) -> Bytes {
 }
 
 impl Client {
-    pub async fn look(&self, dir: Ino, name: &str) -> FsResult<Option<EntryAnswer>> {
-        match self.vfs.lookup(&self.rq(), dir, b(name)).await? {
+    pub async fn look(&self, dir: Ino, name: &str) -> FsResult<Option<EntryReply>> {
+        let found = self.vfs.lookup(&self.rq(), dir, b(name)).await?;
+        if matches!(found, Lookup::Found(entry) if entry.attr.kind == fusefs_types::FileKind::Directory) {
+            tokio::task::yield_now().await; // leases on entries are requested in the background
+        }
+        match found {
             Lookup::Found(e) => Ok(Some(e)),
             Lookup::Absent(_) => Ok(None),
         }

@@ -24,13 +24,13 @@ async fn open_after_close_sees_the_new_bytes() {
         let (w, r) = if round % 2 == 0 { (&b, &a) } else { (&a, &b) };
         let data = vec![round; 10 + usize::from(round) * 1000];
         w.put("f", &data).await.unwrap();
-        // No time passes: only open's question makes this right.
+        // No time passes: only open's query makes this right.
         let got = r.get("f").await.unwrap();
         assert!(got == data, "round {round}: {} bytes of {:?}", got.len(), got.first());
     }
 }
 
-/// The kernel asks for a name once more when a file that it knew by number is gone; that answer must be the new file,
+/// The kernel looks a name up once more when a file that it knew by number is gone; that reply must be the new file,
 /// also while another client still has the old one open.
 /// Checks: SEMANTICS replaced-files.
 #[tokio::test]
@@ -50,7 +50,7 @@ async fn a_file_that_was_replaced_is_not_found_under_its_name_again() {
 }
 
 /// Checks: SEMANTICS replaced-files.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_reader_opens_a_file_that_is_replaced_again_during_its_second_try() {
     let cluster = Cluster::new();
     let (a, b) = (cluster.client(), cluster.client());
@@ -59,38 +59,19 @@ async fn a_reader_opens_a_file_that_is_replaced_again_during_its_second_try() {
         a.rename("new", "f", RenameMode::Replace).await.unwrap();
         ino
     };
-    let by = |thread: u32| {
-        let mut rq = b.rq();
-        rq.pid = thread;
-        rq
-    };
-    let open = async |ino| b.vfs.open(&by(7), ino, libc::O_RDONLY).await.map(|opened| opened.fh);
-    let found = async || match b.vfs.lookup(&by(7), Ino::ROOT, "f".into()).await.unwrap() {
-        fusefs_fuse_client::vfs::Lookup::Found(entry) if entry.entry_ttl.is_zero() => entry.attr.ino,
-        _ => panic!("the kernel must find the name, and not keep it"),
-    };
+    let open = async |ino| b.vfs.open(&b.rq(), ino, libc::O_RDONLY).await.map(|opened| opened.fh);
     let first = publish(b"one").await;
-    assert_eq!(b.get("f").await.unwrap(), b"one");
+    assert_eq!(b.walk("f").await.unwrap().ino, first);
     let second = publish(b"two").await;
     assert_eq!(open(first).await, Err(FsError::Stale));
-    // Linux looks the name up once to see that it has changed, and once for what it is now.
-    assert_eq!((found().await, found().await), (second, second));
-    let third = publish(b"three").await;
-    assert_eq!(b.vfs.open(&by(8), second, libc::O_RDONLY).await.err(), Some(FsError::Stale), "another thread");
+    assert_eq!(b.walk("f").await.unwrap().ino, second);
+    publish(b"three").await;
     let fh = open(second).await.expect("Linux would not try a third time");
     assert_eq!(b.pread(second, fh, 0, 10).await.unwrap(), &b"two"[..]);
-
-    assert_eq!(open(second).await, Err(FsError::Stale), "this open has begun after the rename");
-    assert_eq!(found().await, third);
-    // No OPEN follows that lookup, and the next call of the thread finds what has the name by then.
-    let last = publish(b"four").await;
-    assert_eq!(found().await, last);
-    let again = open(last).await.unwrap();
-    a.unlink("f").await.unwrap();
-    for (ino, fh) in [(second, fh), (last, again)] {
-        b.close(ino, fh).await.unwrap();
-    }
-    assert_eq!(cluster.usage().orphans, 0, "a second try holds nothing behind its open");
+    b.close(second, fh).await.unwrap();
+    tokio::time::sleep_until(tokio::time::Instant::now() + std::time::Duration::from_secs(6)).await;
+    assert_eq!(b.get("f").await.unwrap(), b"three");
+    assert_eq!(cluster.usage().orphans, 0, "a lookup holds its file only for a while");
 }
 
 /// Checks: SEMANTICS replaced-files.
@@ -141,42 +122,20 @@ async fn exchanged_names_and_whiteouts_are_what_both_clients_see() {
 
 /// Checks: SEMANTICS replaced-files.
 #[tokio::test]
-async fn a_file_is_not_opened_by_a_name_that_it_has_lost() {
+async fn a_file_that_has_lost_its_name_since_its_lookup_opens_while_something_keeps_it() {
     let cluster = Cluster::new();
     let (a, b) = (cluster.client(), cluster.client());
-    let by = |thread: u32| {
-        let mut rq = b.rq();
-        rq.pid = thread;
-        rq
-    };
-    let open = async |thread: u32, ino: Ino| b.vfs.open(&by(thread), ino, libc::O_RDWR).await.map(|o| o.fh);
-    // Replaced, but it has another name.
+    let open = async |ino: Ino| b.vfs.open(&b.rq(), ino, libc::O_RDWR).await.map(|o| o.fh);
     let old = a.put("f", b"old").await.unwrap();
-    assert_eq!(b.get("f").await.unwrap(), b"old");
-    a.link("f", "kept").await.unwrap();
-    let new = a.put("g", b"new").await.unwrap();
-    a.rename("g", "f", RenameMode::Replace).await.unwrap();
-    b.meta.take_counts();
-    assert_eq!(open(7, old).await, Err(FsError::Stale));
-    assert_eq!(b.rpcs(), 1, "the question about the name costs nothing");
-    assert_eq!(b.look(Ino::ROOT, "f").await.unwrap().unwrap().attr.ino, new);
-    assert_eq!(b.look(Ino::ROOT, "kept").await.unwrap().unwrap().attr.ino, old);
-    let kept = open(7, old).await.unwrap();
-    // Renamed by ourselves: the name is the new one at once.
-    b.rename("kept", "moved", RenameMode::Replace).await.unwrap();
-    let again = open(7, old).await.unwrap();
-    // Removed while it is open here.
+    b.walk("f").await.unwrap();
+    a.rename("f", "moved", RenameMode::Replace).await.unwrap();
+    let first = open(old).await.expect("it has another name");
     a.unlink("moved").await.unwrap();
-    assert_eq!(open(7, old).await, Err(FsError::Stale), "it came by a name");
-    assert!(b.look(Ino::ROOT, "moved").await.unwrap().is_none());
-    assert_eq!(open(8, old).await, Err(FsError::Stale), "by another name, perhaps");
-    assert!(b.vfs.lookup(&by(8), Ino::ROOT, "other".into()).await.is_ok());
-    assert_eq!(open(8, old).await, Err(FsError::Stale), "it follows a path");
-    let link = open(8, old).await.expect("who does not look a name up follows a link in /proc");
-    for fh in [kept, again, link] {
+    let second = open(old).await.expect("it is open here, so /proc leads to it");
+    for fh in [first, second] {
         b.close(old, fh).await.unwrap();
     }
-    assert_eq!(open(8, old).await, Err(FsError::Stale));
+    assert_eq!(open(old).await, Err(FsError::Stale));
     assert_eq!(cluster.usage().orphans, 0, "opens that failed hold nothing");
 }
 
@@ -300,7 +259,7 @@ async fn squashed_root_may_repeat_a_rename_that_was_not_answered() {
 
 /// Checks: SEMANTICS set-id-bits.
 #[tokio::test]
-async fn a_strangers_write_takes_what_makes_a_file_privileged() {
+async fn another_users_write_takes_what_makes_a_file_privileged() {
     let cluster = Cluster::new();
     let a = cluster.client();
     let stranger = || {
@@ -382,16 +341,15 @@ async fn the_kernel_keeps_its_pages_only_of_an_unchanged_file() {
     assert!(!open(&b).await, "the kernel dropped them");
 }
 
-/// Checks: PROTOCOL 57; SEMANTICS other-changes.
+/// Checks: SEMANTICS exact-names.
 #[tokio::test]
-async fn names_and_attributes_are_never_older_than_their_validity() {
+async fn names_are_never_outdated() {
     for seed in seeds(10) {
         let cluster = Cluster::new();
         let (a, b) = (cluster.client(), cluster.client());
         let mut rng = Random::new(seed);
         let dir = a.mkdir("d").await.unwrap();
         b.walk("d").await.unwrap();
-        let mut stale = 0;
         for step in 0..300 {
             let name = format!("f{}", rng.below(4));
             let (writer, reader) = if rng.below(2) == 0 { (&a, &b) } else { (&b, &a) };
@@ -410,7 +368,7 @@ async fn names_and_attributes_are_never_older_than_their_validity() {
                 };
             let own = writer.look(dir, &name).await.unwrap().is_some();
             assert_eq!(own, present, "seed {seed} step {step}: own change of {name} not seen");
-            stale += u32::from(reader.look(dir, &name).await.unwrap().is_some() != present);
+            assert_eq!(reader.look(dir, &name).await.unwrap().is_some(), present, "seed {seed} step {step}: {name}");
             // The reader's own changes of the directory must not make it believe that it knows the other's.
             cluster.clock.advance_ms(500);
             let own = Bytes::from(format!("own{step}"));
@@ -420,8 +378,6 @@ async fn names_and_attributes_are_never_older_than_their_validity() {
             let seen = reader.look(dir, &name).await.unwrap().is_some();
             assert_eq!(seen, present, "seed {seed} step {step}: {name} is stale after its validity");
         }
-        println!("seed {seed}: {stale} stale answers inside the validity, 0 outside");
-        assert!(stale > 0, "seed {seed}: nothing was ever cached, so nothing was tested");
     }
 }
 
@@ -574,9 +530,10 @@ async fn a_create_that_meets_a_foreign_file_asks_for_a_new_lookup() {
     let f = || Bytes::from_static(b"f");
     let flags = libc::O_RDWR | libc::O_CREAT | libc::O_TRUNC;
     assert_eq!(a.vfs.create(&a.rq(), dir, f(), 0o644, flags).await.map(|_| ()), Err(FsError::Stale));
+    assert_eq!(a.vfs.stats().open, 0);
     assert!(a.look(dir, "f").await.unwrap().is_some(), "the second look is right");
     assert_eq!(a.vfs.create(&a.rq(), dir, f(), 0o644, flags | libc::O_EXCL).await.map(|_| ()), Err(FsError::Exists));
-    assert_eq!(a.vfs.stats().open, 0);
+    assert_eq!(a.vfs.stats().open, 1, "the lookup holds the file for the retry");
     assert_eq!(a.get("d/f").await.unwrap(), b"theirs");
 }
 
@@ -632,7 +589,7 @@ async fn a_repeated_request_is_answered_with_attributes_as_of_now() {
     };
     let change = |mode| Change { mode: Some(mode), ..Change::default() };
     first.vfs.setattr(&Request::new(5_000, 0, 0), ino, change(0o600)).await.unwrap();
-    // Executed, not answered; the mount goes on with the file.
+    // The request is executed but not replied to; the mount goes on with the file.
     first.vfs.setattr(&first.rq(), ino, change(0o644)).await.unwrap();
     let next = cluster.successor_with(&first, |_| {});
     let (attr, _) = next.vfs.setattr(&again(), ino, change(0o600)).await.unwrap();

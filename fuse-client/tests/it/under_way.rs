@@ -95,7 +95,7 @@ impl Drop for Mapped {
     }
 }
 
-/// The kernel has the new bytes in its page, drops it, and reads it again before the write is answered.
+/// The kernel has the new bytes in its page, drops it, and reads it again before the write gets its reply.
 /// Checks: SEMANTICS following-a-file.
 #[test]
 fn a_page_that_is_dropped_during_a_write_comes_back_with_its_bytes() {

@@ -275,7 +275,7 @@ impl SystemCalls {
             }
             Op::RemoveXattr(p, name) => Ok(rustix::fs::lremovexattr(at(p), *name)?),
             Op::Hold(holder, p) => {
-                // The kernel tells of a last close in the background.
+                // The kernel reports a last close in the background.
                 if let Some(file) = self.holders[*holder].take() {
                     lock(&file, LockOp::Unlock, None)?;
                     lock(&file, LockOp::Unlock, Some((0, 100)))?;
@@ -334,7 +334,7 @@ fn xattr_of(path: &Path, name: &[u8]) -> io::Result<Vec<u8>> {
     Ok(room[..len].to_vec())
 }
 
-/// The names in an answer of listxattr, without those that security modules give to local files.
+/// The names in a reply to listxattr, without those that security modules give to local files.
 pub fn xattr_names(list: &[u8]) -> impl Iterator<Item = &[u8]> {
     list.split(|byte| *byte == 0).filter(|name| !name.is_empty() && !name.starts_with(b"security."))
 }

@@ -14,7 +14,7 @@ use fusefs_types::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// See the module.
+/// The masters' records of restore points.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Backups {
     pub families: BTreeMap<FamilyId, Family>,

@@ -7,7 +7,7 @@ use std::{
     hash::{BuildHasherDefault, Hasher},
 };
 
-/// See the module. It has no random seed, so that simulations replay.
+/// A hash map with an entry for each partition. It has no random seed, so that simulations replay.
 pub type ByPartition<V> = HashMap<PartitionId, V, BuildHasherDefault<RunHasher>>;
 
 /// Ids of one run get adjacent buckets.

@@ -190,13 +190,13 @@ impl<A: Pack, B: Pack> Pack for (A, B) {
 
 /// Packs a struct field by field, in the order given here. The owner of a field behind `without` stores it.
 macro_rules! pack_struct {
-    ($t:ty { $($field:ident),* $(,)? } $(without $left:ident)?) => {
+    ($t:ty { $($field:ident),* $(,)? } $(without $($left:ident),+)?) => {
         impl $crate::codec::Pack for $t {
             fn put(&self, out: &mut Vec<u8>) {
                 $(self.$field.put(out);)*
             }
             fn take(from: &mut &[u8]) -> Result<Self, $crate::codec::MalformedPack> {
-                Ok(Self { $($field: $crate::codec::Pack::take(from)?,)* $($left: Default::default())? })
+                Ok(Self { $($field: $crate::codec::Pack::take(from)?,)* $($($left: Default::default()),+)? })
             }
         }
     };
@@ -244,7 +244,7 @@ pack_struct!(Token { attach, incarnation });
 pack_struct!(AccessClaim { id, role, volume, read_only, node, expires_s });
 pack_struct!(RangeKey { ino, sub });
 pack_struct!(KeyRange { start, end });
-pack_struct!(ProbeCheck { name, ok, required, detail });
+pack_struct!(ProbeCheck { name, ok, required, detail } without fault);
 pack_struct!(StoreRecord { id, name, kind, endpoint, region, bucket, prefix, path_style, credential, probe });
 pack_struct!(StoreSts { endpoint, role });
 pack_struct!(SourceRecord { place, sts, is_anonymous });

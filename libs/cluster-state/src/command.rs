@@ -31,7 +31,7 @@ pub struct RemoveStore {
 /// Creates a volume in state Creating, with its partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreateVolume {
-    /// Parameters as asked, `store` resolved.
+    /// Parameters as requested, `store` resolved.
     pub spec: VolumeSpec,
     /// Nodes of each partition's replicas, by the placement function.
     pub placement: Vec<Vec<NodeId>>,
@@ -88,7 +88,7 @@ pub struct OpenSession {
     /// Kernel connection; a repeated open of the same connection gets the same session.
     pub mount: MountId,
     pub token: Token,
-    /// Host name and pid, for people.
+    /// Host name and pid, for operators.
     pub client: String,
     /// Read-only mount.
     pub read_only: bool,
@@ -277,13 +277,17 @@ pub enum ClusterCommand {
     /// Seconds after which a volume evicts; 0 = never.
     SetEvictAfter((VolumeId, u64)),
     /// Ends a session for its silence, at this Unix time in ns. Its mount may return.
-    LapseSession((SessionId, u64)),
+    ExpireSession((SessionId, u64)),
     /// The server-side encryption of a store's later uploads, as `StoreSse` writes it.
     SetSse((StoreId, String)),
     /// An encrypted store has this record's key name and keyring.
     Rekey(StoreRecord),
     /// See there.
     Source(sources::SourceCommand),
+    /// As `OpenSession`, with the ID of the access token that the client presents; 0 = another credential.
+    OpenSessionWith((OpenSession, u64)),
+    /// See there.
+    ChangeMarkers(crate::markers::MarkerChanges),
 }
 
 pack_struct!(RemoveStore { store, force });
@@ -346,10 +350,12 @@ pack_enum!(ClusterCommand {
     120 => Growth(GrowthCommand),
     121 => SetStoreAddress(StoreRecord),
     122 => SetEvictAfter((VolumeId, u64)),
-    123 => LapseSession((SessionId, u64)),
+    123 => ExpireSession((SessionId, u64)),
     124 => SetSse((StoreId, String)),
     125 => Rekey(StoreRecord),
     126 => Source(sources::SourceCommand),
+    127 => OpenSessionWith((OpenSession, u64)),
+    137 => ChangeMarkers(crate::markers::MarkerChanges),
 });
 
 impl ClusterCommand {
@@ -377,34 +383,30 @@ impl ClusterCommand {
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub fn level(&self) -> u32 {
         match self {
-            ClusterCommand::SetEvictAfter(_) | ClusterCommand::LapseSession(_) => level::EVICTION,
-            ClusterCommand::Source(_) => level::SOURCES,
-            ClusterCommand::Rekey(_) => level::CODING,
-            ClusterCommand::AddStore(store) if !store.coding().is_plain() => level::CODING,
-            ClusterCommand::SetSse(_) => level::SSE,
-            ClusterCommand::AddStore(store) if store.sse().mode().is_some() => level::SSE,
-            ClusterCommand::Growth(_) => level::GROWTH,
-            ClusterCommand::SetStoreAddress(_) => level::STORE_ADDRESS,
-            ClusterCommand::Backup(command) => command.level(),
-            ClusterCommand::SetTrash(_) => level::TRASH,
-            ClusterCommand::SetSts(_) => level::VOLUME_KEYS,
-            ClusterCommand::AddToken(_) | ClusterCommand::RevokeToken(_) => level::ACCESS_AND_RECOVERY,
-            ClusterCommand::SetZone(_) => level::ZONES,
-            ClusterCommand::StartMove(c) => match c.why {
-                MoveReason::Recovery => level::ACCESS_AND_RECOVERY,
-                MoveReason::Apart | MoveReason::Balance => level::ZONES,
-                MoveReason::Lost | MoveReason::Drain | MoveReason::Raise | MoveReason::Lower | MoveReason::Asked => {
-                    level::MOVES
-                }
-            },
-            ClusterCommand::DeleteDetached(_)
+            ClusterCommand::OpenSessionWith(_) => level::TOKEN_USES,
+            ClusterCommand::ChangeMarkers(_) => level::VOLUME_MARKERS,
+            ClusterCommand::SetEvictAfter(_)
+            | ClusterCommand::ExpireSession(_)
+            | ClusterCommand::Source(_)
+            | ClusterCommand::Rekey(_)
+            | ClusterCommand::SetSse(_)
+            | ClusterCommand::Growth(_)
+            | ClusterCommand::SetStoreAddress(_)
+            | ClusterCommand::Backup(_)
+            | ClusterCommand::SetTrash(_)
+            | ClusterCommand::SetSts(_)
+            | ClusterCommand::AddToken(_)
+            | ClusterCommand::RevokeToken(_)
+            | ClusterCommand::SetZone(_)
+            | ClusterCommand::StartMove(_)
+            | ClusterCommand::DeleteDetached(_)
             | ClusterCommand::FinishMove(_)
             | ClusterCommand::AbandonMove(_)
             | ClusterCommand::SetDuty(_)
             | ClusterCommand::RemoveNode(_)
             | ClusterCommand::UpdateNode(_)
-            | ClusterCommand::SetReplicas(_) => level::MOVES,
-            ClusterCommand::ReserveStore
+            | ClusterCommand::SetReplicas(_)
+            | ClusterCommand::ReserveStore
             | ClusterCommand::Init(_)
             | ClusterCommand::RegisterNode(_)
             | ClusterCommand::AddStore(_)
@@ -466,11 +468,11 @@ pub enum ClusterOutcome {
 pub struct Reject {
     /// Code.
     pub error: FsError,
-    /// Sentence for people that says what to do next.
+    /// A sentence for users that says what to do next.
     pub message: String,
 }
 
-/// Answer of `apply`.
+/// The result of `apply`.
 pub type Applied = Result<ClusterOutcome, Reject>;
 
 /// A rejection.

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const CROWDED_PART: u64 = 8;
 /// A rating by size falls only this part below its mark.
 const SLACK_PART: u64 = 10;
-/// Targets that a metanode is told for each volume.
+/// Targets that a metanode is sent for each volume.
 const TARGETS_MAX: usize = 4;
 /// Open partitions that a growing volume is to have.
 const OPEN_MIN: usize = 2;
@@ -134,7 +134,7 @@ impl Ratings {
         }
     }
 
-    /// What a metanode with replicas of these partitions is told.
+    /// The advice that is sent to a metanode with replicas of these partitions.
     pub fn advice(&self, state: &ClusterState, partitions: impl Iterator<Item = PartitionId>) -> RoomAdvice {
         let (mut advice, mut volumes) = (RoomAdvice::default(), Vec::new());
         for id in partitions.take_while(|_| !self.targets.is_empty()) {

@@ -12,11 +12,14 @@ pub mod command;
 pub mod family;
 pub mod growth;
 pub mod heal;
+pub mod history;
 pub mod level;
+pub mod markers;
 pub mod placement;
 mod point_notes;
 pub mod record;
 mod snapshot;
+mod token_uses;
 pub mod valid;
 mod view;
 
@@ -25,7 +28,7 @@ pub use backups::CloneOrigin;
 pub use command::{Applied, ClusterCommand, ClusterOutcome, Reject};
 pub use family::BranchId;
 pub use level::LEVEL;
-pub use snapshot::SnapshotError;
+pub use snapshot::{SnapshotError, added_after};
 pub use view::store_place;
 
 use codec::pack_struct;
@@ -55,38 +58,39 @@ pub struct ClusterState {
     attachments: BTreeMap<(VolumeId, String), u64>,
     mounters: BTreeMap<String, u64>,
     publications: BTreeMap<PublicationKey, Publication>,
-    /// For new volumes that name no store; 0 = none. `snapshot.rs` leaves it out when it is 0 and nothing follows.
+    /// For new volumes that name no store; 0 = none.
     default_store: StoreId,
-    /// Level of log commands that all masters know ([`level`]). `snapshot.rs` leaves out the first one, with all that
-    /// follows: at that level there are no moves, duties and wishes.
+    /// Level of log commands that all masters know ([`level`]).
     level: u32,
     moves: BTreeMap<PartitionId, Move>,
     /// What is meant to become of metanodes.
     duties: BTreeMap<NodeId, Duty>,
     /// Replicas that an operator wants for the partitions of a volume.
     wishes: BTreeMap<VolumeId, u32>,
-    /// Zones of metanodes that have one. `snapshot.rs` leaves them out before [`level::ZONES`].
+    /// Zones of metanodes that have one.
     zones: BTreeMap<NodeId, String>,
-    /// Access tokens by their ids. `snapshot.rs` leaves them out before [`level::ACCESS_AND_RECOVERY`].
+    /// Access tokens by their ids.
     tokens: BTreeMap<u64, AccessRecord>,
-    /// First volume whose objects have a prefix of their own; 0 = none has. `snapshot.rs` leaves this and what follows
-    /// out before [`level::VOLUME_KEYS`].
+    /// First volume whose objects have a prefix of their own; 0 = none has.
     prefixes_from: VolumeId,
     /// Where mounts of a store get keys for their volume alone. Those of other stores get the store's own.
     sts: BTreeMap<StoreId, StoreSts>,
-    /// Restore points. `snapshot.rs` leaves them out before [`level::POINTS`].
+    /// Restore points.
     backups: backups::Backups,
-    /// Partitions that volumes are to gain. `snapshot.rs` leaves them out before [`level::GROWTH`].
+    /// Partitions that volumes are to gain.
     additions: record::Additions,
-    /// `snapshot.rs` leaves them out before [`level::UNDELETE`].
     point_notes: point_notes::PointNotes,
-    /// Sessions that ended for their silence, oldest first. `snapshot.rs` leaves them out before [`level::EVICTION`].
-    lapsed: Vec<(SessionId, VolumeId)>,
-    /// By name. `snapshot.rs` appends them from [`level::SOURCES`] on.
+    /// Sessions that ended for their silence, oldest first.
+    expired: Vec<(SessionId, VolumeId)>,
+    /// By name. `snapshot.rs` appends them.
     sources: BTreeMap<String, SourceRecord>,
+    /// `snapshot.rs` appends them from [`level::TOKEN_USES`] on.
+    token_uses: token_uses::TokenUses,
+    /// `snapshot.rs` appends them from [`level::VOLUME_MARKERS`] on.
+    markers: std::collections::BTreeSet<markers::MarkerPlace>,
     /// In no snapshot.
     #[doc(hidden)]
-    pub planted: ForTests<GrowthBugs>,
+    pub injected: ForTests<GrowthBugs>,
 }
 
 pack_struct!(ClusterState {
@@ -117,9 +121,9 @@ pack_struct!(ClusterState {
     backups,
     additions,
     point_notes,
-    lapsed,
-    planted,
-} without sources);
+    expired,
+    injected,
+} without sources, token_uses, markers);
 
 impl Default for ClusterState {
     fn default() -> Self {
@@ -158,9 +162,11 @@ impl ClusterState {
             backups: backups::Backups::default(),
             additions: record::Additions::default(),
             point_notes: point_notes::PointNotes::default(),
-            lapsed: Vec::new(),
+            expired: Vec::new(),
             sources: BTreeMap::new(),
-            planted: ForTests::default(),
+            token_uses: token_uses::TokenUses::default(),
+            markers: Default::default(),
+            injected: ForTests::default(),
         }
     }
 }

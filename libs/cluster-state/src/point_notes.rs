@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// Pins in a cluster, at most.
 const PINS_MAX: usize = 4096;
 
-/// See the module.
+/// What the masters record about restore points besides the catalogs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PointNotes {
     pub pins: BTreeMap<u64, PointPin>,

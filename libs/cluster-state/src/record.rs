@@ -17,8 +17,8 @@ use std::{
 pub struct Volume {
     /// Number.
     pub id: VolumeId,
-    /// Parameters as asked, `store` resolved to a name. The same name with the same parameters is the same request,
-    /// also after the volume was expanded.
+    /// Parameters as requested, `store` resolved to a name. The same name with the same parameters is the same request,
+    /// even after the volume was expanded.
     pub spec: VolumeSpec,
     pub store: StoreId,
     pub state: VolumeState,
@@ -38,7 +38,7 @@ pub struct Volume {
     pub next_range: u64,
     /// Generation of the partition map.
     pub generation: u64,
-    /// When it was asked for (Unix ns).
+    /// When it was requested (Unix ns).
     pub created_ns: u64,
     /// It was ready once, so that there may be objects.
     pub served: bool,
@@ -95,7 +95,7 @@ pub struct Session {
     pub mount: MountId,
     /// Highest token seen.
     pub token: Token,
-    /// Host name and pid, for people.
+    /// Host name and pid, for operators.
     pub client: String,
     /// Read-only mount.
     pub read_only: bool,
@@ -186,7 +186,7 @@ pub struct Move {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccessRecord {
     pub claim: AccessClaim,
-    /// Whom it is for, for people.
+    /// Whom it is for, as a note for operators.
     pub note: String,
     /// Names the cluster token that it was made with.
     pub signer: String,

@@ -1,4 +1,4 @@
-//! Checks of what people type: names, sizes, labels. Each refusal says what is allowed.
+//! Checks of what users type: names, sizes, labels. Each refusal says what is allowed.
 
 use crate::command::{Reject, reject};
 use fusefs_types::{

@@ -1,4 +1,4 @@
-//! Read-only views: lookups, the map that clients get, records for people.
+//! Read-only views: lookups, the map that clients get, records for users.
 
 use crate::{ClusterState, record::*, valid::REPLICAS_MAX};
 use fusefs_types::{
@@ -38,7 +38,8 @@ impl ClusterState {
     }
     /// A store as a volume has it: with the prefix of the volume's objects. The volume may be gone.
     pub fn store_of(&self, volume: VolumeId, store: StoreId) -> Option<StoreRecord> {
-        Some(self.place_of(volume, store).within(self.stores.get(&store)?))
+        let part = self.place_of(volume, store).within(self.stores.get(&store)?);
+        Some(if self.is_marked(volume, store) { part.with_marker(self.cluster) } else { part })
     }
     /// Where mounts of a store get keys for their volume alone; None = they get the store's own.
     pub fn sts(&self, store: StoreId) -> Option<&StoreSts> {
@@ -133,7 +134,7 @@ impl ClusterState {
         partition.members.iter().map(|(r, n)| Member { replica: *r, node: *n, addr: addr(n) }).collect()
     }
 
-    /// The same, and the new replica of a move: all that orders about sessions must reach.
+    /// A partition's members, and the new replica of a move: all that commands about sessions must reach.
     pub fn members_now(&self, partition: &Partition) -> Vec<Member> {
         let mut members = self.members(partition);
         if let Some(m) = self.moves.get(&partition.id).filter(|m| m.new != ReplicaId(0)) {
@@ -214,7 +215,7 @@ impl ClusterState {
 }
 
 impl Volume {
-    /// The record that people and clients see.
+    /// The record that users and clients see.
     pub fn record(&self, usage: PartitionUsage) -> VolumeRecord {
         VolumeRecord {
             id: self.id,
@@ -224,12 +225,12 @@ impl Volume {
             capacity: self.capacity,
             inodes: self.inodes,
             replicas: self.replicas,
-            missing: 0, // only heartbeats tell
+            missing: 0, // only heartbeats report this
             hash_key: self.hash_key,
             redundancy: self.redundancy.clone(),
             labels: self.spec.labels.clone(),
             usage,
-            backup: Default::default(), // only the leading master's memory tells
+            backup: Default::default(), // only the leading master's memory has this
         }
     }
 }
@@ -248,7 +249,7 @@ pub(crate) fn identity(s: &StoreRecord) -> (StoreKind, String, &str, &str) {
     (s.kind, endpoint, &s.bucket, &s.prefix)
 }
 
-/// Where a store is, for people.
+/// Where a store is, as text for users.
 pub fn store_place(s: &StoreRecord) -> String {
     let prefix = if s.prefix.is_empty() { String::new() } else { format!("/{}", s.prefix) };
     match s.kind {

@@ -1,7 +1,7 @@
 //! File data: where bytes live, how they get there and how they come back (PROTOCOL 30-41).
 //!
 //! - [`object`]: the [`ObjectStore`] trait and its stores: S3, a directory, memory; wrappers that inject faults, retry,
-//!   send late reads again and report a sick store; the probe.
+//!   send late reads again and report a degraded store; the probe.
 //! - [`layout`]: the object format (header, 64 KiB frames with CRCs), pure.
 //! - [`coding`]: encryption and compression, as a layer around a store.
 //! - [`reader`]: extents -> coalesced, verified range reads; block cache; read-ahead.
@@ -18,18 +18,18 @@
 //! store, and any thread may call them; when they return None, [`DataPath::write`] and [`DataPath::read`] do the work.
 //!
 //! - Each write has a [`WriteContext`] with the newest `trunc_seq` that the caller knows, so that the partition clips
-//!   the write if the file was truncated since. Data above 64 KiB is kept without a copy, so hand over `Bytes` that own
+//!   the write if the file was truncated since. Data above 64 KiB is kept without a copy, so pass `Bytes` that own
 //!   just the data.
 //! - The caller passes attributes from the cluster to [`DataPath::observe`], which drops outdated extents, and overlays
 //!   them with [`DataPath::dirty_attr`] before the kernel gets them.
 //! - A truncation takes these steps, in this order: [`DataPath::truncate_barrier`], the RPC, its attributes into the
-//!   cache, [`Barrier::truncated`], drop of the barrier, the answer. Without `truncated` the barrier puts back the
+//!   cache, [`Barrier::truncated`], drop of the barrier, the reply. Without `truncated` the barrier puts back the
 //!   bytes that it has taken out, so a failed RPC costs nothing.
 //! - Attributes may be set behind the bytes of a small file ([`DataPath::set_attributes`]). Before they are set in
 //!   another way comes [`DataPath::commit_attributes`].
 //! - close(2) is [`DataPath::flush`]. With [`DataPath::close`] it does not wait, and the caller has to await
 //!   [`DataPath::before_removal`] before it removes anything.
-//! - While the object store does not answer, fails or is slow, [`DataSettings::problems`] has a fault that says so.
+//! - While the object store does not respond, fails or is slow, [`DataSettings::problems`] has a fault that says so.
 //!
 //! # With a journal
 //!
@@ -43,8 +43,8 @@
 //!    client opens the session with it, and notes that session with
 //!    [`Journal::set_session`](journal::Journal::set_session).
 //! 4. [`Replay::read`] reads what was not committed, and [`DataPath::open`] brings it back. After an error the mount
-//!    cannot go on. Between the two calls [`AnswerRecords::of`] takes the operations that the client has answered under
-//!    a delegation: the data path keeps their records and knows nothing else of them.
+//!    cannot go on. Between the two calls [`WriteBehindRecords::of`] takes the write-behind operations, which the
+//!    client has acknowledged under a delegation: the data path keeps their records and knows nothing else of them.
 //!
 //! A clean end is [`DataPath::sync_all`], then [`Journal::make_void`](journal::Journal::make_void).
 //!
@@ -72,11 +72,11 @@ pub mod writer;
 
 pub use disk_cache::{CacheOwner, DiskCache, DiskCacheSettings};
 pub use fusefs_deadline::Deadline;
-pub use journal::{AnswerRecords, AnswerRefusal};
+pub use journal::{WriteBehindRecords, WriteBehindRefusal};
 pub use memory::release_free_pages;
 pub use metadata::{ExtentMap, FileMetadata, ListedFile};
 pub use object::{ObjectStore, PutMode, StoreError, coding, source::ExternalError, sources::Sources};
 pub use path::{Barrier, DataParts, DataPath, MemoryCharge, Shutdown};
 pub use reader::{FileBytes, FirstExtents, WarmedRange};
 pub use settings::DataSettings;
-pub use writer::{AppendPart, Credits, DirtyAttr, Replay, WriteContext};
+pub use writer::{AppendPart, Credits, DirtyAttr, Replay, WriteContext, WriteFailure};

@@ -4,7 +4,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Bytes of one permit.
 const UNIT: u64 = 4096;
-/// What the body of a request or an answer costs while it is on its way, per byte: itself and one copy (what the HTTP
+/// What the body of a request or a response costs while it is in flight, per byte: itself and one copy (what the HTTP
 /// client has buffered, the frames that are cut out of a joined body, or the same body when a late read is sent again).
 pub(crate) const COPIES: u64 = 2;
 

@@ -8,16 +8,16 @@ use fusefs_types::{
     ops::{Append, CommitFile, Piece},
 };
 
-/// Extents overlapping an asked range (the parts of `ReadReply::Extents`).
+/// Extents overlapping a requested range (the parts of `ReadReply::Extents`).
 #[derive(Clone, Debug)]
 pub struct ExtentMap {
     /// Attributes at the same instant.
     pub attr: Attr,
-    /// Extents in file order, sliced to the asked range. Holes are what no extent covers.
+    /// Extents in file order, sliced to the requested range. Holes are what no extent covers.
     pub extents: Vec<Extent>,
     /// Bytes of inline extents: (index into `extents`, bytes).
     pub inline: Vec<(u32, Bytes)>,
-    /// The answer is complete up to this file offset.
+    /// The reply is complete up to this file offset.
     pub end: u64,
 }
 
@@ -37,7 +37,7 @@ pub struct ListedFile {
 /// `number` names a commit (`OpId { origin: Journal, number, step: 0 }`): the same number always comes with the same
 /// content, so a call may be repeated after an unknown outcome, also by the next client process (from the journal). The
 /// data path repeats a call with the same number after an error for which `FsError::is_retryable()` holds; any other
-/// error is an answer (and a later try gets a new number).
+/// error is a definite reply (and a later try gets a new number).
 ///
 /// Implementations should put the returned attributes into their cache before they return: right afterwards the dirty
 /// overlay of these bytes disappears.
@@ -49,8 +49,8 @@ pub trait FileMetadata: Send + Sync + 'static {
     /// Commits of an earlier client process that this one sends again: outstanding from now on. Called once, before the
     /// first [`FileMetadata::begin_commit`], and before anything is acknowledged.
     fn resume_commits(&self, unfinished: &[u64]);
-    /// The client has recorded the answer of this commit: the partition may forget its stored reply. Not called for a
-    /// commit whose answer could not be recorded, so that a partition's [`fusefs_types::FsError::TooOld`] always means
+    /// The client has recorded the reply to this commit: the partition may forget its stored reply. Not called for a
+    /// commit whose reply could not be recorded, so that a partition's [`fusefs_types::FsError::TooOld`] always means
     /// "was executed".
     fn acknowledge(&self, number: u64);
     /// Commits data of one file. Returns the attributes afterwards.
@@ -70,10 +70,6 @@ pub trait FileMetadata: Send + Sync + 'static {
     /// Whether the file's partition is known to take staged commits; no RPC.
     fn takes_staged(&self, _ino: Ino) -> bool {
         false
-    }
-    /// Whether the file's partition uses the time of a truncation as `trunc_seq`; no RPC. None: it has not replied yet.
-    fn stamps_truncations(&self, _ino: Ino) -> Option<bool> {
-        Some(false)
     }
     /// The directory through which the file was reached, if that is known; no RPC.
     fn directory_of(&self, _ino: Ino) -> Option<Ino> {
@@ -108,5 +104,5 @@ pub fn appended(file: CommitFile) -> Append {
     });
     let pieces = pieces.collect();
     let CommitFile { ino, mtime, trunc_seq, kill_priv, .. } = file;
-    Append { ino, pieces, len: end, answered: true, mtime, trunc_seq, kill_priv }
+    Append { ino, pieces, len: end, acknowledged: true, mtime, trunc_seq, kill_priv }
 }

@@ -9,7 +9,9 @@ use crate::{
     object::{ObjectStore, Reporting},
     reader::{Blocks, DataReader, FileBytes, FirstExtents, ReadStats, WarmedRange},
     settings::DataSettings,
-    writer::{AppendPart, Credits, DirtyAttr, Replay, Unlimited, WriteContext, WriteLog, WriteStats, WriterParts},
+    writer::{
+        AppendPart, Credits, DirtyAttr, Overlay, Replay, Unlimited, WriteContext, WriteLog, WriteStats, WriterParts,
+    },
 };
 use bytes::Bytes;
 use fusefs_types::{
@@ -88,7 +90,7 @@ pub struct Barrier {
 
 impl Barrier {
     /// The truncation of [`DataPath::truncate_barrier`] succeeded; the file has this `trunc_seq` now. Call it before
-    /// the truncation is answered: then the journal does not bring back what it clipped.
+    /// replying to the truncation: then the journal does not bring back what it clipped.
     pub fn truncated(&self, trunc_seq: u64) {
         self.path.log.truncated(self.ino, self.size, trunc_seq);
     }
@@ -200,13 +202,27 @@ impl DataPath {
     /// which what this mount has written is, as far as the cache goes.
     pub async fn read_parts(&self, ino: Ino, offset: u64, len: usize) -> FsResult<FileBytes> {
         // The overlay first: bytes that leave it meanwhile are in every extent map fetched later.
-        let over = self.log.overlay(ino, offset, len as u64);
-        match self.reader.try_read(ino, offset, len, &over) {
+        self.read_under(ino, offset, len, &self.log.overlay(ino, offset, len as u64)).await
+    }
+    /// As [`DataPath::read_parts`], but appends in the range are committed first, so that a follower sees each where
+    /// it stays. If that fails, they are read where they are taken to be. `with_later`: so are those that arrive
+    /// meanwhile, which a caller needs that must not be given less than the file has by then.
+    pub async fn read_placed(&self, ino: Ino, offset: u64, len: usize, with_later: bool) -> FsResult<FileBytes> {
+        let mut over = self.log.overlay(ino, offset, len as u64);
+        if over.has_appends {
+            let is_committed = self.log.flush(ino).await.is_ok(); // their writer gets any error
+            let is_enough = is_committed && !with_later;
+            over = if is_enough { Overlay::default() } else { self.log.overlay(ino, offset, len as u64) };
+        }
+        self.read_under(ino, offset, len, &over).await
+    }
+    async fn read_under(&self, ino: Ino, offset: u64, len: usize, over: &Overlay) -> FsResult<FileBytes> {
+        match self.reader.try_read(ino, offset, len, over) {
             Some(b) => Ok(b),
-            None => self.reader.read(ino, offset, len, &over).await,
+            None => self.reader.read(ino, offset, len, over).await,
         }
     }
-    /// To be taken before a file is opened for reading: the answer may bring the file's first extents.
+    /// To be taken before a file is opened for reading: the reply may bring the file's first extents.
     pub fn first_extents(&self, ino: Ino) -> FirstExtents {
         FirstExtents::new(self.reader.clone(), ino)
     }
@@ -243,7 +259,7 @@ impl DataPath {
     pub async fn before_removal(&self, except: Option<Ino>) -> FsResult<()> {
         self.log.before_removal(except).await
     }
-    /// To be called when an application has heard of such an error: the next removal does not wait for the same files.
+    /// To be called when an application has received such an error: the next removal does not wait for the same files.
     pub fn told(&self) {
         self.log.told();
     }
@@ -257,6 +273,10 @@ impl DataPath {
     pub async fn truncate_barrier(self: &Arc<Self>, ino: Ino, size: u64) -> FsResult<Barrier> {
         self.log.hold(ino, Some(size)).await?;
         Ok(Barrier { path: self.clone(), ino, size })
+    }
+    /// Whether this client or an earlier one may have sent a truncation that clips uncommitted writes of the file.
+    pub fn has_sent_truncation(&self, ino: Ino) -> bool {
+        self.log.has_sent_truncation(ino)
     }
     /// Punches holes ([`Piece::Hole`]) or allocates zeroes (a [`Piece::Extent`] of `Source::Zero`); `grow_to` =
     /// smallest size afterwards, 0 keeps the size. Takes the barrier itself.
@@ -304,8 +324,8 @@ impl DataPath {
         self.log.commit_attributes(ino).await
     }
     /// Whether an earlier client process has done so for this request of the kernel, which comes again.
-    pub fn has_answered(&self, unique: u64) -> bool {
-        self.log.has_answered(unique)
+    pub fn has_applied(&self, unique: u64) -> bool {
+        self.log.has_applied(unique)
     }
     /// Attributes that came from the cluster: a newer `change` makes the cached extents void.
     pub fn observe(&self, attr: &Attr) {
@@ -349,6 +369,15 @@ impl DataPath {
     /// the journal count as closed at their last write.
     pub fn uncommitted_close_age(&self) -> Option<Duration> {
         self.log.uncommitted_close_age()
+    }
+    /// The error of the last upload or commit that has failed.
+    pub fn last_failure(&self) -> Option<crate::WriteFailure> {
+        self.log.last_failure()
+    }
+    /// Whether a file has uncommitted data for which it must be kept. One that was removed need not: when its data
+    /// fails and its partition has freed it, the data is dropped.
+    pub fn is_dirty_and_named(&self, ino: Ino) -> bool {
+        self.log.is_dirty_and_named(ino)
     }
     /// Memory charged for uncommitted data.
     pub fn dirty_bytes(&self) -> u64 {

@@ -1,6 +1,6 @@
 //! Capacity and quotas, which clients enforce (PROTOCOL 35).
 
-use crate::order::{ImportError, ImportResult};
+use crate::request::{ImportError, ImportResult};
 use fusefs_meta_client::MetaClient;
 use fusefs_types::{
     FsError, FsResult,

@@ -4,7 +4,7 @@ use crate::{
     files::{IS_DIRECTORY, ImportTarget},
     keys::split,
     listing::{PATIENCE, SourceListing},
-    order::{ImportResult, KeyOutcome},
+    request::{ImportResult, KeyOutcome},
     s3fs::S3fsMetadata,
     session::at_name,
 };
@@ -55,10 +55,10 @@ impl<'a> Directories<'a> {
     }
 
     async fn child(&self, (parent, is_new): (Attr, bool), path: &str) -> ImportResult<(Attr, bool)> {
-        let (ImportTarget { session, order, observer, .. }, (_, name)) = (self.target, split(path)?);
+        let (ImportTarget { session, request, observer, .. }, (_, name)) = (self.target, split(path)?);
         let recorded = self.recorded(path).await?;
         let untimed = recorded.map(|recorded| S3fsMetadata { mtime: None, ..recorded });
-        match if is_new && order.is_dry_run { None } else { session.lookup(parent.ino, &name).await? } {
+        match if is_new && request.is_dry_run { None } else { session.lookup(parent.ino, &name).await? } {
             Some((ino, FileKind::Directory)) => {
                 let mut attr = session.attr(ino).await?;
                 if self.target.apply(&mut attr, untimed).await? {
@@ -67,15 +67,15 @@ impl<'a> Directories<'a> {
                 return Ok((attr, false));
             }
             Some((ino, _)) => {
-                let below = path.strip_prefix(&order.directory).ok_or(FsError::NotDirectory)?;
-                let key = format!("{}{below}", order.prefix);
-                let file = session.pristine((parent.ino, &name, ino), (&order.source, &key)).await?;
+                let below = path.strip_prefix(&request.directory).ok_or(FsError::NotDirectory)?;
+                let key = format!("{}{below}", request.prefix);
+                let file = session.pristine((parent.ino, &name, ino), (&request.source, &key)).await?;
                 self.target.remove(&file.ok_or(FsError::NotDirectory)?).await?;
                 observer(&key, &KeyOutcome::Skipped(IS_DIRECTORY));
             }
             None => {}
         }
-        if order.is_dry_run {
+        if request.is_dry_run {
             return Ok((parent, true));
         }
         let attr = self.target.create(&parent, &name, NewNode::Directory, untimed).await?;
@@ -85,11 +85,11 @@ impl<'a> Directories<'a> {
 
     /// The metadata of a directory, if it is to be applied. s3fs has it in `a/`; its early versions had it in `a`.
     async fn recorded(&self, path: &str) -> ImportResult<Option<S3fsMetadata>> {
-        let order = self.target.order;
-        if !order.applies_s3fs_metadata {
+        let request = self.target.request;
+        if !request.applies_s3fs_metadata {
             return Ok(None);
         }
-        let key = format!("{path}/").strip_prefix(&order.directory).map(|below| format!("{}{below}", order.prefix));
+        let key = format!("{path}/").strip_prefix(&request.directory).map(|below| format!("{}{below}", request.prefix));
         let Some(key) = key.filter(|key| !key.is_empty()) else { return Ok(None) };
         if let Some(head) = self.listing.head(&key, PATIENCE).await? {
             return Ok(S3fsMetadata::parse(&head.metadata));
@@ -100,7 +100,7 @@ impl<'a> Directories<'a> {
 
     fn keep_time(&self, ino: Ino, recorded: Option<S3fsMetadata>) {
         let mut times = self.times.lock();
-        if !self.target.order.is_dry_run && times.len() < TIMES_MAX {
+        if !self.target.request.is_dry_run && times.len() < TIMES_MAX {
             times.extend(recorded.and_then(|recorded| recorded.mtime).map(|mtime| (ino, mtime)));
         }
     }

@@ -3,7 +3,7 @@
 use crate::{
     allowance::Allowance,
     evictions::EvictionWait,
-    order::{ImportObserver, ImportOrder, ImportResult, KeyOutcome},
+    request::{ImportObserver, ImportRequest, ImportResult, KeyOutcome},
     s3fs::S3fsMetadata,
     session::{ImportSession, PristineFile},
 };
@@ -22,14 +22,14 @@ pub(crate) const IS_DIRECTORY: &str = "a directory has its name";
 /// The volume, as one import changes it.
 pub(crate) struct ImportTarget<'a> {
     pub session: &'a ImportSession,
-    pub order: &'a ImportOrder,
+    pub request: &'a ImportRequest,
     pub observer: ImportObserver<'a>,
     pub allowance: Allowance,
     pub evictions: EvictionWait<'a>,
 }
 
 impl ImportTarget<'_> {
-    /// `recorded` takes precedence over the order's owner and mode.
+    /// `recorded` takes precedence over the request's owner and mode.
     pub async fn create(
         &self,
         dir: &Attr,
@@ -37,7 +37,7 @@ impl ImportTarget<'_> {
         node: NewNode,
         recorded: Option<S3fsMetadata>,
     ) -> ImportResult<Attr> {
-        let ((uid, gid), mode) = (self.order.owner.unwrap_or((dir.uid, dir.gid)), self.order.mode);
+        let ((uid, gid), mode) = (self.request.owner.unwrap_or((dir.uid, dir.gid)), self.request.mode);
         let (mode, bytes) = match &node {
             NewNode::External(file) => (mode, file.object.size),
             _ => (mode | (mode & 0o444) >> 2, 0),
@@ -61,14 +61,14 @@ impl ImportTarget<'_> {
         let Some(change) = recorded.and_then(|recorded| recorded.change_of(attr)) else { return Ok(false) };
         attr.mode = change.mode.unwrap_or(attr.mode);
         (attr.uid, attr.gid) = (change.uid.unwrap_or(attr.uid), change.gid.unwrap_or(attr.gid));
-        if !self.order.is_dry_run {
+        if !self.request.is_dry_run {
             self.session.set_attr(change).await?;
         }
         Ok(true)
     }
 
     pub async fn remove(&self, file: &PristineFile) -> ImportResult<()> {
-        if self.order.is_dry_run { Ok(()) } else { self.supersede(file, None).await }
+        if self.request.is_dry_run { Ok(()) } else { self.supersede(file, None).await }
     }
 
     async fn supersede(&self, old: &PristineFile, by: Option<&ExternalFile>) -> ImportResult<()> {
@@ -92,7 +92,7 @@ impl ImportTarget<'_> {
             Some((ino, FileKind::Regular)) => return self.refresh((dir.ino, name, ino), file, recorded).await,
             Some((_, FileKind::Directory)) => return Ok(KeyOutcome::Skipped(IS_DIRECTORY)),
             Some(_) => return Ok(KeyOutcome::Kept),
-            None if self.order.is_dry_run => {}
+            None if self.request.is_dry_run => {}
             None => _ = self.create(dir, name, NewNode::External(Box::new(file.clone())), recorded).await?,
         }
         Ok(KeyOutcome::Created(file.object.size))
@@ -120,7 +120,7 @@ impl ImportTarget<'_> {
             Some((_, FileKind::Directory)) => return Ok(KeyOutcome::Skipped(IS_DIRECTORY)),
             Some(_) => return Ok(KeyOutcome::Kept),
         };
-        if !self.order.is_dry_run {
+        if !self.request.is_dry_run {
             self.create(dir, name, NewNode::Symlink(target.clone()), recorded).await?;
         }
         Ok(outcome)
@@ -162,7 +162,7 @@ impl ImportTarget<'_> {
             let is_copy = (attr.size, attr.mtime) == (new.size, file.mtime);
             return Ok(if is_copy { KeyOutcome::Unchanged } else { KeyOutcome::Kept });
         };
-        if !self.order.is_dry_run {
+        if !self.request.is_dry_run {
             // The new inode inherits them, so the new content is never open to those who could read the old one.
             self.apply(&mut attr, recorded.map(|recorded| S3fsMetadata { mtime: None, ..recorded })).await?;
             let growth = Amount { bytes: new.size.saturating_sub(attr.size), inodes: 0 };

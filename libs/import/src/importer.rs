@@ -8,8 +8,8 @@ use crate::{
     keys::split,
     listing::{PATIENCE, SourceListing},
     notices::{NoticeObserver, SourceSampler},
-    order::{ImportError, ImportObserver, ImportOrder, ImportResult, KeyOutcome},
     prune::{ListedKeys, prune},
+    request::{ImportError, ImportObserver, ImportRequest, ImportResult, KeyOutcome},
     s3fs::S3fsMetadata,
     session::{ImportSession, at_name},
 };
@@ -91,13 +91,13 @@ impl Importer {
         found.ok_or_else(|| ImportError::Refused(format!("no source is named {name}; see: fusefs source list")))
     }
 
-    async fn listing<'a>(&'a self, order: &'a ImportOrder) -> ImportResult<SourceListing<'a>> {
-        Ok(SourceListing { sources: &self.sources, order, stores: self.find(&order.source).await?.stores })
+    async fn listing<'a>(&'a self, request: &'a ImportRequest) -> ImportResult<SourceListing<'a>> {
+        Ok(SourceListing { sources: &self.sources, request, stores: self.find(&request.source).await?.stores })
     }
 
     /// Reports what an import into an empty volume would do. It needs no volume.
-    pub async fn survey(&self, order: &ImportOrder, observer: ImportObserver<'_>) -> ImportResult<()> {
-        let listing = self.listing(order).await?;
+    pub async fn survey(&self, request: &ImportRequest, observer: ImportObserver<'_>) -> ImportResult<()> {
+        let listing = self.listing(request).await?;
         let (mut page, _) = listing.first().await?;
         loop {
             for listed in &page.objects {
@@ -114,23 +114,23 @@ impl Importer {
     /// Imports or refreshes. If the session expires during a pause of this process, it starts over.
     pub async fn run(
         &self,
-        order: &ImportOrder,
+        request: &ImportRequest,
         observer: ImportObserver<'_>,
         notify: NoticeObserver<'_>,
     ) -> ImportResult<()> {
         loop {
-            let session = self.session(&order.volume, order.is_dry_run).await?;
+            let session = self.session(&request.volume, request.is_dry_run).await?;
             let volume = &session.meta.grant().volume;
-            let is_done = order.is_once && volume.labels.iter().any(|(key, _)| key == IMPORTED_LABEL);
+            let is_done = request.is_once && volume.labels.iter().any(|(key, _)| key == IMPORTED_LABEL);
             let evictions = EvictionWait::new(&self.masters, volume);
             let target =
-                ImportTarget { session: &session, order, observer, allowance: Allowance::default(), evictions };
+                ImportTarget { session: &session, request, observer, allowance: Allowance::default(), evictions };
             let done = if is_done { Ok(()) } else { self.pass(&target, notify).await };
             session.close().await;
             match done {
                 Err(ImportError::Volume(FsError::Stale | FsError::Fenced)) => {}
-                Ok(()) if order.is_once && !is_done => {
-                    return self.call(SourceCall::Finish(order.source.clone(), volume.id)).await.map(drop);
+                Ok(()) if request.is_once && !is_done => {
+                    return self.call(SourceCall::Finish(request.source.clone(), volume.id)).await.map(drop);
                 }
                 done => return done,
             }
@@ -138,25 +138,25 @@ impl Importer {
     }
 
     async fn pass(&self, target: &ImportTarget<'_>, notify: NoticeObserver<'_>) -> ImportResult<()> {
-        let (order, listing) = (target.order, self.listing(target.order).await?);
+        let (request, listing) = (target.request, self.listing(target.request).await?);
         let (first, hides_versions) = listing.first().await?;
         let mut sampler = SourceSampler::start(&listing, notify, &first.objects, hides_versions).await;
         let mut page = Some(first);
-        if !order.is_dry_run {
-            self.call(SourceCall::Link(order.source.clone(), target.session.meta.grant().volume.id)).await?;
+        if !request.is_dry_run {
+            self.call(SourceCall::Link(request.source.clone(), target.session.meta.grant().volume.id)).await?;
         }
         let (directories, mut listed) = (Directories::new(target, &listing).await?, ListedKeys::default());
-        let unusable = |why| ImportError::Refused(format!("cannot import into {:?}: {why}", order.directory));
-        let (top, is_new) = directories.at(&order.directory).await?.map_err(unusable)?;
+        let unusable = |why| ImportError::Refused(format!("cannot import into {:?}: {why}", request.directory));
+        let (top, is_new) = directories.at(&request.directory).await?.map_err(unusable)?;
         while let Some(SourcePage { objects, next }) = page {
-            objects.iter().filter(|_| order.deletes).for_each(|one| listed.add(&one.object.key));
+            objects.iter().filter(|_| request.deletes).for_each(|one| listed.add(&one.object.key));
             let next = OptionFuture::from(next.as_ref().map(|from| listing.after(&objects, from)));
             let puts = put_all((target, &directories), &listing, &objects);
             let (next, done, ()) = tokio::join!(next, puts, sampler.add(&objects));
             done?;
             page = next.transpose()?;
         }
-        if order.deletes && !is_new {
+        if request.deletes && !is_new {
             prune(target, &listing, top.ino, listed).await?;
         }
         sampler.finish();
@@ -184,7 +184,7 @@ async fn put_all(to: Destination<'_>, listing: &SourceListing<'_>, objects: &[Li
         });
     }
     to.0.allowance.recount().await;
-    let in_flight = if to.0.order.applies_s3fs_metadata { HEADS_IN_FLIGHT } else { IN_FLIGHT };
+    let in_flight = if to.0.request.applies_s3fs_metadata { HEADS_IN_FLIGHT } else { IN_FLIGHT };
     let mut all = stream::iter(all).buffer_unordered(in_flight);
     while let Some(one) = all.next().await {
         done = done.and(one);
@@ -229,7 +229,7 @@ async fn put(
     listed: &ListedObject,
     mut verdict: Option<KeyOutcome>,
 ) -> ImportResult<KeyOutcome> {
-    let (ImportOrder { prefix, directory, applies_s3fs_metadata, .. }, object) = (target.order, &listed.object);
+    let (ImportRequest { prefix, directory, applies_s3fs_metadata, .. }, object) = (target.request, &listed.object);
     let mut path = format!("{directory}{}", object.key.strip_prefix(prefix).unwrap_or_default());
     let mut recorded = None;
     if *applies_s3fs_metadata && listing.verdict(listed).is_none() {

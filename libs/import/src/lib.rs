@@ -10,12 +10,12 @@ mod importer;
 mod keys;
 mod listing;
 mod notices;
-mod order;
 mod prune;
+mod request;
 mod s3fs;
 mod session;
 
 pub use importer::Importer;
 pub use notices::{ImportNotice, NoticeObserver};
-pub use order::{ImportCounts, ImportError, ImportObserver, ImportOrder, ImportResult, KeyOutcome};
+pub use request::{ImportCounts, ImportError, ImportObserver, ImportRequest, ImportResult, KeyOutcome};
 pub use session::ImportSession;

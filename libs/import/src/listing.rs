@@ -2,7 +2,7 @@
 
 use crate::{
     keys::flaw_in,
-    order::{ImportError, ImportOrder, ImportResult, KeyOutcome},
+    request::{ImportError, ImportRequest, ImportResult, KeyOutcome},
 };
 use fusefs_data_path::{
     ExternalError, Sources,
@@ -30,7 +30,7 @@ fn is_of_store(key: &str, store: &str) -> bool {
 /// See the module.
 pub(crate) struct SourceListing<'a> {
     pub sources: &'a Sources,
-    pub order: &'a ImportOrder,
+    pub request: &'a ImportRequest,
     /// Prefixes that belong to stores.
     pub stores: Vec<String>,
 }
@@ -39,7 +39,7 @@ impl SourceListing<'_> {
     /// The first page that has a key, and whether the bucket has versions that cannot be listed. Fails if there is no
     /// key, or objects cannot be read.
     pub async fn first(&self) -> ImportResult<(SourcePage, bool)> {
-        let ImportOrder { source, prefix, .. } = self.order;
+        let ImportRequest { source, prefix, .. } = self.request;
         let versions = self.sources.insist((source, PATIENCE), |s| async move { s.has_versions(prefix).await }).await?;
         let pinned = if versions { Some(self.page(&ListCursor::Versions(None, None)).await) } else { None };
         let hides_versions = matches!(&pinned, Some(Err(error)) if !error.is_transient());
@@ -70,7 +70,7 @@ impl SourceListing<'_> {
     }
 
     async fn page(&self, from: &ListCursor) -> Result<SourcePage, ExternalError> {
-        let ImportOrder { source, prefix, .. } = self.order;
+        let ImportRequest { source, prefix, .. } = self.request;
         let mut page = self.sources.insist((source, PATIENCE), |s| async move { s.list(prefix, from).await }).await?;
         page.objects.retain(|ListedObject { object, .. }| {
             (object.key != *prefix || object.size > 0)
@@ -83,7 +83,7 @@ impl SourceListing<'_> {
     pub fn verdict(&self, ListedObject { object, flaw, .. }: &ListedObject) -> Option<KeyOutcome> {
         let skipped = |why: Option<&'static str>| why.map(KeyOutcome::Skipped);
         match object.key.strip_suffix('/') {
-            _ if !object.key.starts_with(&self.order.prefix) => skipped(flaw.or(Some("it lacks the prefix"))),
+            _ if !object.key.starts_with(&self.request.prefix) => skipped(flaw.or(Some("it lacks the prefix"))),
             Some(_) if object.size > 0 => skipped(Some("it ends with a slash, but has content")),
             Some(path) => skipped(flaw_in(path)).or(Some(KeyOutcome::Directory)),
             None => skipped(flaw_in(&object.key).or(*flaw).or((!object.is_valid()).then_some("it is too long"))),
@@ -93,11 +93,11 @@ impl SourceListing<'_> {
     /// The metadata of a key, if it exists. Transient failures are retried for so long.
     pub async fn head(&self, key: &str, patience: Duration) -> Result<Option<ObjectHead>, ExternalError> {
         let head = |source: Arc<dyn SourceStore>| async move { source.head(key).await };
-        self.sources.insist((&self.order.source, patience), head).await
+        self.sources.insist((&self.request.source, patience), head).await
     }
 
     /// Whether the source says that it has no such key.
     pub async fn lacks(&self, key: &str) -> ImportResult<bool> {
-        Ok(self.sources.insist((&self.order.source, PATIENCE), |s| async move { s.lacks(key).await }).await?)
+        Ok(self.sources.insist((&self.request.source, PATIENCE), |s| async move { s.lacks(key).await }).await?)
     }
 }

@@ -82,7 +82,7 @@ impl<'a> SourceSampler<'a> {
         first: &[ListedObject],
         has_versions: bool,
     ) -> SourceSampler<'a> {
-        let knows_s3fs = listing.order.applies_s3fs_metadata;
+        let knows_s3fs = listing.request.applies_s3fs_metadata;
         let mut sampler = SourceSampler { listing, notify, knows_s3fs, has_versions, pages: 0, pinned: 0, objects: 0 };
         sampler.sample(&sampler.files(first), FIRST_SAMPLES).await;
         sampler

@@ -3,7 +3,7 @@
 use crate::{
     files::ImportTarget,
     listing::SourceListing,
-    order::{ImportResult, KeyOutcome},
+    request::{ImportResult, KeyOutcome},
     session::at_name,
 };
 use fusefs_types::{FileKind, Ino, Name, external::EXTERNAL_TEXT_MAX, hooks};
@@ -41,7 +41,7 @@ pub(crate) async fn prune(
     mut listed: ListedKeys,
 ) -> ImportResult<()> {
     listed.0.sort_unstable();
-    let mut left = vec![(top, 0, target.order.prefix.clone())];
+    let mut left = vec![(top, 0, target.request.prefix.clone())];
     while let Some((ino, after, prefix)) = left.pop() {
         let (entries, next) = target.session.entries(ino, after).await?;
         left.extend(next.map(|after| (ino, after, prefix.clone())));
@@ -70,8 +70,8 @@ async fn check(
 ) -> ImportResult<()> {
     let attempt = || async {
         let Some((ino, _)) = target.session.lookup(dir, &name).await? else { return Ok(None) };
-        match target.session.pristine((dir, &name, ino), (&target.order.source, &key)).await? {
-            Some(file) if hooks::planted("trusts-listing") || listing.lacks(&key).await? => {
+        match target.session.pristine((dir, &name, ino), (&target.request.source, &key)).await? {
+            Some(file) if hooks::injected("trusts-listing") || listing.lacks(&key).await? => {
                 target.remove(&file).await.map(|()| Some(KeyOutcome::Deleted))
             }
             _ => Ok(None),

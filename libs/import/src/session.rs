@@ -1,8 +1,8 @@
 //! An importer's session, with typed calls.
 
-use crate::order::{ImportError, ImportResult};
+use crate::request::{ImportError, ImportResult};
 use bytes::Bytes;
-use fusefs_meta_client::{Components, Holders, MetaClient, MetaSettings};
+use fusefs_meta_client::{Components, MetaClient, MetaSettings, SessionListener};
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Incarnation, Ino, MountId, Name, SessionId, Token,
     cluster::{IMPORTER, SessionRequest},
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 struct NoOpenFiles;
 
-impl Holders for NoOpenFiles {
+impl SessionListener for NoOpenFiles {
     fn holds(&self, _: Ino) -> bool {
         false
     }
@@ -53,7 +53,7 @@ impl ImportSession {
             read_only,
         };
         let meta = MetaClient::connect(settings, world, request).await.map_err(ImportError::Masters)?;
-        meta.set_holders(Arc::new(NoOpenFiles));
+        meta.set_listener(Arc::new(NoOpenFiles));
         Ok(ImportSession { meta })
     }
 

@@ -5,7 +5,7 @@ use crate::{
     board::{JobBoard, JobRecord},
 };
 use fusefs_types::{
-    hooks,
+    Failure, hooks,
     panics::{self, Contained},
 };
 use parking_lot::Mutex;
@@ -19,12 +19,12 @@ use std::{
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// An item is reported when it has failed for longer than a failover takes.
 const REPORT_AFTER_NS: u64 = 5_000_000_000;
-/// Planted by tests: every step fails, or panics.
+/// Injected by tests: every step fails, or panics.
 const INJECTED: [&str; 2] = ["jobs-fail", "jobs-panic"];
 
 /// An item that has not succeeded since it failed. Times are boot ns.
 struct FailedItem {
-    why: String,
+    why: Failure,
     since: u64,
     retry: u64,
     backoff: Duration,
@@ -44,7 +44,7 @@ pub struct Attempts {
 impl Attempts {
     /// `place` tells the instances on one server apart, and is empty if there is only one.
     pub fn new(board: &JobBoard, kind: JobKind, place: Arc<str>) -> Attempts {
-        let is_injected = hooks::HOOKS && INJECTED.into_iter().any(hooks::planted);
+        let is_injected = hooks::HOOKS && INJECTED.into_iter().any(hooks::injected);
         Attempts { record: board.record(kind), place, failed: Mutex::default(), is_injected }
     }
 
@@ -52,7 +52,7 @@ impl Attempts {
     pub async fn step(&self, work: impl Future<Output = JobResult>) {
         let work = async {
             if hooks::HOOKS && self.is_injected {
-                panics::if_planted(INJECTED[1]);
+                panics::if_injected(INJECTED[1]);
                 return Err("injected by a test".into());
             }
             work.await
@@ -73,7 +73,7 @@ impl Attempts {
         let began = self.record.clock.boot_ns();
         let result = Contained(pin!(work)).await.unwrap_or_else(|panic| {
             self.record.panics.fetch_add(1, Relaxed);
-            Err(Setback::Failed(panic.to_string()))
+            Err(Setback::Failed(panic.to_string().into()))
         });
         self.note(item, began, result.as_ref().err());
         result
@@ -85,7 +85,7 @@ impl Attempts {
     }
 
     /// The last error of an item, while it must not be retried.
-    pub fn backs_off(&self, item: &str) -> Option<String> {
+    pub fn backs_off(&self, item: &str) -> Option<Failure> {
         let mut all = self.failed.lock();
         let failed = all.get_mut(item)?;
         failed.is_wanted = true;
@@ -120,7 +120,7 @@ impl Attempts {
                 let retry = now.saturating_add(backoff.as_nanos() as u64);
                 all.insert(item.to_owned(), FailedItem { why: why.clone(), since, retry, backoff, is_wanted: true });
                 self.record.failures.fetch_add(1, Relaxed);
-                tracing::warn!(name, item, why, retry_in = ?backoff, "a job has failed");
+                tracing::warn!(name, item, why = why.text, retry_in = ?backoff, "a job has failed");
             }
         }
         if let Some(failed) = all.get(item).filter(|failed| now.saturating_sub(failed.since) >= REPORT_AFTER_NS) {

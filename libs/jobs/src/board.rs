@@ -2,10 +2,10 @@
 
 use crate::JobKind;
 use fusefs_types::{
-    Clock,
+    Cause, Clock, Failure,
     cluster::JobStatus,
     metrics::{Metric, MetricRow, write_table},
-    problems::Problems,
+    problems::{FailedJob, Problems},
 };
 use parking_lot::Mutex;
 use std::{
@@ -97,27 +97,37 @@ pub(crate) struct JobRecord {
     /// Unix ns.
     pub succeeded: AtomicU64,
     problems: Problems,
-    /// The last error of each item that keeps failing, and its cause.
-    failing: Mutex<BTreeMap<String, (String, String)>>,
+    /// The last error of each item that keeps failing.
+    failing: Mutex<BTreeMap<String, (Failure, Likeness)>>,
 }
 
-/// What the errors of different items have in common if one thing causes them. Two stores are two causes.
-fn cause(item: &str, why: &str) -> String {
-    let is_common = |word: &&str| !word.contains(|c: char| c.is_ascii_digit()) && !item.ends_with(&format!(" {word}"));
-    let words = item.split(' ').chain(why.split([' ', ':']));
-    let store = words.skip_while(|word| *word != "store").nth(1);
-    store.into_iter().chain(why.split([' ', ':']).filter(is_common)).collect()
+/// What the errors of different items have in common if one thing causes them.
+#[derive(PartialEq, Eq)]
+enum Likeness {
+    Cause(Cause),
+    /// Without a known cause, only repetitions of a message are left out. These are its words, without the item's name
+    /// and without numbers.
+    Words(String),
+}
+
+impl Likeness {
+    fn of(item: &str, why: &Failure) -> Likeness {
+        let is_common =
+            |word: &&str| !word.contains(|c: char| c.is_ascii_digit()) && !item.ends_with(&format!(" {word}"));
+        why.cause
+            .map_or_else(|| Likeness::Words(why.text.split([' ', ':']).filter(is_common).collect()), Likeness::Cause)
+    }
 }
 
 impl JobRecord {
     /// Sets or clears the error of an item. Each cause is a fault, which shows its first item's error.
-    pub fn report(&self, item: &str, why: Option<&str>) {
+    pub fn report(&self, item: &str, why: Option<&Failure>) {
         let mut failing = self.failing.lock();
         match why {
-            Some(why) => failing.insert(item.to_owned(), (why.replace('\n', " "), cause(item, why))),
+            Some(why) => failing.insert(item.to_owned(), (why.clone(), Likeness::of(item, why))),
             None => failing.remove(item),
         };
-        let mut shown: Vec<(&String, &(String, String), usize)> = Vec::new();
+        let mut shown: Vec<(&String, &(Failure, Likeness), usize)> = Vec::new();
         for (item, error) in failing.iter() {
             let place = shown.iter().position(|(_, first, _)| first.1 == error.1).unwrap_or(shown.len());
             match shown.get_mut(place.min(CAUSES.len() - 1)) {
@@ -126,12 +136,18 @@ impl JobRecord {
             }
         }
         for (place, mark) in CAUSES.iter().enumerate() {
-            let text = shown.get(place).map(|(item, (why, _), more)| match more {
-                _ if item.is_empty() => why.clone(),
+            let subject = format!("job {} fails{mark}", self.kind.name);
+            let Some((item, (why, _), more)) = shown.get(place) else {
+                self.problems.clear(self.kind.fault, &subject);
+                continue;
+            };
+            let text = match more {
+                _ if item.is_empty() => why.to_string(),
                 0 => format!("{item}: {why}"),
                 more => format!("{item} and {more} more: {why}"),
-            });
-            self.problems.note(self.kind.fault, &format!("job {} fails{mark}", self.kind.name), text);
+            };
+            let job = FailedJob { name: self.kind.name.to_owned(), cause: why.cause };
+            self.problems.set_for_job(self.kind.fault, subject, text.replace('\n', " "), Some(job));
         }
     }
 }

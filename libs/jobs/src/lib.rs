@@ -14,7 +14,7 @@ pub use attempts::Attempts;
 pub use board::JobBoard;
 pub use runner::{BackgroundJob, JobRunner};
 
-use fusefs_types::{FsError, ops::Refusal, problems::JOB};
+use fusefs_types::{Failure, FsError, cluster::MasterRefusal, ops::Refusal, problems::JOB};
 use std::{fmt, time::Duration};
 
 /// How a job is named, retried and reported.
@@ -47,7 +47,7 @@ pub enum Setback {
     /// tries again, and an earlier failure still counts.
     Waits(String),
     /// It is retried after a backoff, and reported if it keeps failing.
-    Failed(String),
+    Failed(Failure),
 }
 
 /// `Ok`: the work is done, or there was none.
@@ -55,28 +55,41 @@ pub type JobResult<T = ()> = Result<T, Setback>;
 
 impl Setback {
     /// Classifies the error of an RPC or a proposal within the cluster.
-    pub fn of(error: FsError, why: String) -> Setback {
+    pub fn of(error: FsError, why: impl Into<Failure>) -> Setback {
+        let why = why.into();
         let passes = matches!(error, FsError::TimedOut | FsError::NotFound | FsError::UpgradeNeeded);
-        if passes || error.is_retryable() { Setback::Waits(why) } else { Setback::Failed(why) }
+        if passes || error.is_retryable() { Setback::Waits(why.text) } else { Setback::Failed(why) }
     }
 }
 
 impl fmt::Display for Setback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Setback::Waits(why) | Setback::Failed(why)) = self;
+        let (Setback::Waits(why) | Setback::Failed(Failure { text: why, .. })) = self;
         f.write_str(why)
     }
 }
 
 impl From<String> for Setback {
     fn from(why: String) -> Setback {
+        Setback::Failed(why.into())
+    }
+}
+
+impl From<Failure> for Setback {
+    fn from(why: Failure) -> Setback {
         Setback::Failed(why)
+    }
+}
+
+impl From<MasterRefusal> for Setback {
+    fn from(refusal: MasterRefusal) -> Setback {
+        Setback::Failed(refusal.into())
     }
 }
 
 impl From<&str> for Setback {
     fn from(why: &str) -> Setback {
-        Setback::Failed(why.to_owned())
+        Setback::Failed(why.into())
     }
 }
 

@@ -1,7 +1,7 @@
 //! The runner on paused time.
 
 use crate::*;
-use fusefs_types::{Clock, problems::Problems};
+use fusefs_types::{Clock, Failure, StoreFault, StoreId, problems::Problems};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -42,7 +42,12 @@ impl BackgroundJob for Scripted<'_> {
                     "waits" => Err(FsError::NotLeader.into()),
                     "hangs" => std::future::pending().await,
                     "panics" => panic!("a bug"),
-                    why => Err(why.into()),
+                    why => match item.strip_prefix("store s") {
+                        Some(id) => {
+                            Err(Failure::of_store(StoreId(id.parse().unwrap()), StoreFault::Denied, why.into()).into())
+                        }
+                        None => Err(why.into()),
+                    },
                 }
             };
             if item.is_empty() { work.await? } else { attempts.tend(item.into(), work).await }

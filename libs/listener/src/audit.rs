@@ -1,5 +1,5 @@
-//! The audit log: a line for each administrative call that a server was asked, in files of its own. A thread writes
-//! them, so that a slow disk holds no answer up.
+//! The audit log: a line for each administrative call that a server received, in files of its own. A thread writes
+//! them, so that a slow disk delays no reply.
 
 use fusefs_types::{auth::access_words, ops::Envelope};
 use parking_lot::Mutex;
@@ -22,8 +22,8 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 const OLDER: u32 = 4;
 /// Lines that wait for the disk. Further ones are only in the server's own log.
 const WAITING: usize = 1024;
-/// A caller that may not make its call gets a line at most so often, in ns: otherwise strangers, or the client of one
-/// mount, could push all other lines out.
+/// A caller that may not make its call gets a line at most this often, in ns: otherwise unauthenticated clients, or the
+/// client of one mount, could push all other lines out.
 const REFUSED_EVERY_NS: u64 = 1_000_000_000;
 /// Most characters of a call's parameters.
 const WHAT_CHARS: usize = 400;
@@ -39,7 +39,7 @@ pub fn is_by_hand(envelope: &Envelope) -> bool {
 pub struct AuditedCall<'a> {
     /// When it came, in seconds since 1970.
     pub time_s: u64,
-    /// Names the sender without telling its secret.
+    /// Names the sender without revealing its secret.
     pub who: String,
     /// The sender's address.
     pub from: Option<SocketAddr>,
@@ -137,14 +137,14 @@ fn numbered(path: &Path, n: u32) -> PathBuf {
     if n == 0 { path.to_owned() } else { path.with_extension(format!("log.{n}")) }
 }
 
-/// A call that is under way. Its line is written when it ends, also when its caller has gone before the answer.
+/// A call that is under way. Its line is written when it ends, even when its caller has gone before the reply.
 pub struct AuditEntry<'a> {
     audit: &'a Audit,
     line: serde_json::Value,
 }
 
 impl AuditEntry<'_> {
-    /// Notes the answer: why the call was refused, or None.
+    /// Notes the reply: why the call was refused, or None.
     pub fn end(mut self, refusal: Option<String>) {
         self.line["result"] = refusal.as_deref().unwrap_or("ok").into();
     }

@@ -1,4 +1,4 @@
-//! `GET /healthz` on a server's one port, answered by a thread of its own: a busy runtime must not look like a dead
+//! `GET /healthz` on a server's one port, served by a thread of its own: a busy runtime must not look like a dead
 //! process, and a stuck one must not look alive.
 
 use fusefs_wire::Opening;
@@ -59,7 +59,7 @@ fn report(silent: Duration) -> (&'static str, String) {
     ("503 Service Unavailable", format!("stuck: no progress for {} s\n", silent.as_secs()))
 }
 
-/// How a new connection begins; None = it asks for `/healthz`. Nothing is taken from it.
+/// How a new connection begins; None = it requests `/healthz`. Nothing is taken from it.
 pub(super) async fn opening(stream: &TcpStream, patience: Duration) -> Option<Opening> {
     let end = Instant::now() + patience;
     let mut head = [0; HEAD];
@@ -83,11 +83,11 @@ pub(super) async fn opening(stream: &TcpStream, patience: Duration) -> Option<Op
     }
 }
 
-/// Answers one such connection.
-pub(super) async fn answer(mut stream: TcpStream) -> io::Result<()> {
+/// Serves one such connection.
+pub(super) async fn reply(mut stream: TcpStream) -> io::Result<()> {
     let (status, text) = report(silent());
     let head = format!("HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {}\r\n", text.len());
-    // What was sent is read, or closing would reset the connection under the answer.
+    // What was sent is read, or closing would reset the connection before the reply is received.
     let mut request = [0; 4096];
     let _ = stream.read(&mut request).await?;
     stream.write_all(format!("{head}connection: close\r\n\r\n{text}").as_bytes()).await?;

@@ -1,7 +1,7 @@
 //! Connections of a server's one port.
 
 use super::health;
-use fusefs_wire::{Opening, WireStream, Wires};
+use fusefs_wire::{Networking, Opening, WireStream};
 use futures::{Stream, StreamExt};
 use std::{
     io,
@@ -30,17 +30,18 @@ const QUEUE: usize = 256;
 const SILENT_MAX: usize = 1024;
 /// Connections that wait for the server. After a restart all mounts come at the same time.
 const WAITING_MAX: usize = 16 << 10;
-/// Connections that are in their TLS handshake at once. Others wait: strangers can open many. After a restart all
-/// mounts come at the same time.
+/// Connections that are in their TLS handshake at once. Others wait: unauthenticated clients can open many. After a
+/// restart all mounts come at the same time.
 const HANDSHAKES_MAX: usize = 1024;
 
-/// Accepted connections, without end. A failed accept is waited out, never handed on: the port serves again when the
-/// process has file descriptors again. A thread of its own accepts, and answers `GET /healthz` itself (see `health`):
-/// in plain text also where `wires` takes only TLS. Dropping the stream closes the port, besides what `listener` holds.
+/// Accepted connections, without end. A failed accept is waited out, never passed on: the port serves again when the
+/// process has file descriptors again. A thread of its own accepts, and serves `GET /healthz` itself (see `health`): in
+/// plain text even where `networking` takes only TLS. Dropping the stream closes the port, besides what `listener`
+/// holds.
 ///
 /// # Errors
 /// No thread, or no file descriptor for it.
-pub fn connections(listener: &TcpListener, wires: Wires) -> io::Result<Connections> {
+pub fn connections(listener: &TcpListener, networking: Networking) -> io::Result<Connections> {
     let own = std::net::TcpListener::from(listener.as_fd().try_clone_to_owned()?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (tx, accepted) = mpsc::channel(QUEUE);
@@ -59,7 +60,7 @@ pub fn connections(listener: &TcpListener, wires: Wires) -> io::Result<Connectio
             tokio::time::sleep_until(Instant::now() + health::BEAT).await;
         }
     });
-    Ok(Connections { accepted, begun: JoinSet::new(), wires, thread: Some(thread), beat })
+    Ok(Connections { accepted, begun: JoinSet::new(), networking, thread: Some(thread), beat })
 }
 
 /// A connection, and how it begins.
@@ -70,7 +71,7 @@ pub struct Connections {
     accepted: mpsc::Receiver<Accepted>,
     /// Connections whose handshake is under way.
     begun: JoinSet<Option<WireStream>>,
-    wires: Wires,
+    networking: Networking,
     thread: Option<std::thread::JoinHandle<()>>,
     beat: tokio::task::JoinHandle<()>,
 }
@@ -88,8 +89,8 @@ impl Stream for Connections {
             let Some((stream, opening)) = std::task::ready!(self.accepted.poll_recv(cx)) else {
                 return Poll::Ready(None);
             };
-            let wires = self.wires.clone();
-            self.begun.spawn(async move { wires.accept(TcpStream::from_std(stream).ok()?, opening).await });
+            let networking = self.networking.clone();
+            self.begun.spawn(async move { networking.accept(TcpStream::from_std(stream).ok()?, opening).await });
         }
     }
 }
@@ -135,11 +136,11 @@ async fn accept(listener: TcpListener, to: mpsc::Sender<Accepted>) {
         let patience = if crowded { health::HURRY } else { health::PATIENCE };
         tokio::task::spawn_local(async move {
             let Some(opening) = health::opening(&stream, patience).await else {
-                let _ = health::answer(stream).await;
+                let _ = health::reply(stream).await;
                 return;
             };
             drop(place); // a server that is busy must not keep `/healthz` waiting
-            // Where strangers come faster than they are looked at, the last ones are sent away.
+            // Where unauthenticated clients come faster than they are examined, the last ones are refused.
             if let (Ok(stream), Ok(_waits)) = (stream.into_std(), waiting.try_acquire()) {
                 let _ = to.send((stream, opening)).await;
             }
@@ -174,14 +175,14 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    /// The runtime's only thread is blocked: the port's own thread answers `/healthz` all the same, and other
+    /// The runtime's only thread is blocked: the port's own thread serves `/healthz` all the same, and other
     /// connections wait for the server.
     /// Checks: SEMANTICS server-failures.
     #[tokio::test]
     async fn health_is_told_while_the_runtime_is_busy() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let mut all = connections(&listener, Wires::default()).unwrap();
+        let mut all = connections(&listener, Networking::default()).unwrap();
         let asked = std::thread::spawn(move || {
             use std::io::{Read, Write};
             let mut stream = std::net::TcpStream::connect(addr).unwrap();

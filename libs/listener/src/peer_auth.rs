@@ -15,7 +15,7 @@ pub const CREDENTIAL_METADATA: &str = "fusefs-cluster-token-bin";
 /// A process logs one refused credential in this time: after a new cluster token, old mounts come every second.
 const REFUSALS_EVERY: Duration = Duration::from_secs(1);
 
-/// Whether this process may log a refused credential now. Strangers must not fill its disk with lines.
+/// Whether this process may log a refused credential now. Unauthenticated clients must not fill its disk with lines.
 #[must_use]
 pub fn may_log_refusal() -> bool {
     static LAST: Mutex<Option<Instant>> = parking_lot::const_mutex(None);

@@ -1,4 +1,4 @@
-//! The token file of a running server: people and orchestrators replace it.
+//! The token file of a running server: operators and orchestrators replace it.
 
 use fusefs_types::{
     auth::{ClusterTokens, read_tokens, same_bytes},
@@ -12,25 +12,29 @@ use tokio::time::Instant;
 
 /// Fault: the token file cannot be used.
 const FILE_FAULT: &str = "token-file";
-/// Between two looks at the file. Kubelet and scp tell no process that they have replaced it.
+/// The time between two looks at the file. Kubelet and scp notify no process that they have replaced it.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// What is wrong with a file that can be read.
 const UNUSABLE: &str = "16 to 1024 printable characters, and perhaps the token before in a second line";
 
+async fn read(file: PathBuf) -> std::io::Result<Vec<u8>> {
+    tokio::task::spawn_blocking(move || fusefs_wire::read_config(file)).await?
+}
+
 /// Whether a credential is the token that a file has now, such as that of monitoring. An empty file has none.
 pub async fn is_token_of(file: Option<&Path>, credential: &[u8]) -> bool {
     let Some(file) = file.filter(|_| !credential.is_empty()) else { return false };
-    let Ok(text) = tokio::fs::read(file).await else { return false };
-    same_bytes(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text).trim_ascii(), credential)
+    let Ok(text) = read(file.to_owned()).await else { return false };
+    same_bytes(text.trim_ascii(), credential)
 }
 
-/// Looks at the token file for ever, and tells `tokens` what it says. While it cannot be used, the server goes on with
+/// Polls the token file for ever, and passes its contents to `tokens`. While it cannot be used, the server goes on with
 /// the tokens that it has.
 pub async fn follow_token_file(file: PathBuf, tokens: ClusterTokens, problems: Problems) {
     let mut last = None;
     loop {
         tokio::time::sleep_until(Instant::now() + LOOK_EVERY).await;
-        let read = tokio::fs::read(&file).await.map_err(|e| e.to_string());
+        let read = read(file.clone()).await.map_err(|e| e.to_string());
         if last.as_ref() != Some(&read) {
             last = Some(read); // it may be half written
             continue;

@@ -10,6 +10,8 @@ use tokio::{sync::watch, task::JoinHandle};
 pub struct Tuning {
     /// Grace before dead objects are deleted.
     pub object_grace: Option<Duration>,
+    /// The masters' setting of this name.
+    pub insecure_stores: bool,
 }
 
 /// How long a clean stop may take before the tasks are dropped.
@@ -33,6 +35,7 @@ impl InprocCluster {
             let mut settings = fusefs_master::MasterSettings::new(dir.master_dir(i));
             settings.listen = addr;
             settings.credentials_dir = Some(dir.credentials_dir());
+            settings.insecure_stores = tuning.insecure_stores;
             settings.peers = dir.master_addrs();
             settings.cluster_token_file = Some(dir.token_file());
             let components = fusefs_master::ServerComponents { clock: Arc::new(SystemClock), rng: Arc::new(SystemRng) };

@@ -36,7 +36,7 @@ pub struct Child {
 }
 
 impl Child {
-    /// Describes a child; `addr` is where it answers HTTP, if it does.
+    /// Describes a child; `addr` is where it serves HTTP, if it does.
     pub fn new(name: &str, program: &Path, args: Vec<String>, addr: Option<&str>, log: &Path) -> Result<Child> {
         let addr = addr.map(|a| a.parse().with_context(|| format!("address {a}"))).transpose()?;
         Ok(Child {
@@ -60,6 +60,10 @@ impl Child {
     pub fn group(mut self, gid: u32) -> Child {
         self.group = Some(gid);
         self
+    }
+    /// Runs another binary from the next start on.
+    pub fn set_program(&mut self, program: &Path) {
+        self.program = program.into();
     }
     /// Name for messages.
     pub fn name(&self) -> &str {
@@ -95,7 +99,7 @@ impl Child {
         self.child = Some(child);
         Ok(())
     }
-    /// Waits until it answers GET `path` with 200.
+    /// Waits until it responds to GET `path` with 200.
     pub fn wait_http(&mut self, path: &str) -> Result<()> {
         let Some(addr) = self.addr else { return Ok(()) };
         self.wait_for(|| http_ok(addr, path))

@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn a_process_has_stopped_when_sigstop_returns() -> Result<()> {
         let mut child = Command::new("cat").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        // After its first answer, `cat` no longer waits for the disk.
+        // After its first reply, `cat` no longer waits for the disk.
         child.stdin.as_mut().context("no input")?.write_all(b"x")?;
         child.stdout.as_mut().context("no output")?.read_exact(&mut [0])?;
         let pid = Pid::from_raw(child.id().try_into()?);

@@ -22,12 +22,12 @@ fn read(clock: ClockId) -> u64 {
 
 /// Environment variable with the directory in which tests put wrong clocks. The file named like the process id holds by
 /// how many milliseconds the process' wall clock is ahead, and may change at any time. Only with the test hooks.
-pub const PLANTED_CLOCKS: &str = "FUSEFS_PLANT_CLOCKS";
+pub const INJECTED_CLOCKS: &str = "FUSEFS_PLANT_CLOCKS";
 
 /// Nanoseconds by which a test makes the wall clock of this process wrong.
-fn planted() -> i64 {
+fn injected() -> i64 {
     static FILE: std::sync::LazyLock<Option<std::path::PathBuf>> = std::sync::LazyLock::new(|| {
-        let dir = variable(PLANTED_CLOCKS)?;
+        let dir = variable(INJECTED_CLOCKS)?;
         Some(std::path::Path::new(&dir).join(std::process::id().to_string()))
     });
     if !HOOKS {
@@ -39,7 +39,7 @@ fn planted() -> i64 {
 
 impl Clock for SystemClock {
     fn wall_ns(&self) -> u64 {
-        read(ClockId::CLOCK_REALTIME).saturating_add_signed(planted())
+        read(ClockId::CLOCK_REALTIME).saturating_add_signed(injected())
     }
     fn boot_ns(&self) -> u64 {
         read(BOOT)

@@ -1,14 +1,14 @@
 //! Which stored replies the partitions may drop (PROTOCOL 16).
 //!
 //! An operation is outstanding from its first [`Acks::begin`] until [`Acks::done`] (its reply reached the caller's
-//! caller, normally the kernel). A partition is told the numbers below the lowest outstanding one of a counter, and
+//! caller, normally the kernel). A partition is sent the numbers below the lowest outstanding one of a counter, and
 //! only now and then, because each acknowledgement is logged with the command that carries it. Numbers that a reader
-//! holds but has not registered yet may be covered by mistake; the partition then answers TooOld, and the operation
+//! holds but has not registered yet may be covered by mistake; the partition then returns TooOld, and the operation
 //! runs under another id (see [`Acks::substitute`]). That is safe because a number is never covered once it has begun.
 //!
 //! A client that took over a kernel connection does not know what the kernel will send again, so it acknowledges
-//! nothing until [`Acks::resumed`]. Then all of that is registered (PROTOCOL 16), and all other older numbers were
-//! answered before.
+//! nothing until [`Acks::resumed`]. Then all of that is registered (PROTOCOL 16), and all other older numbers have
+//! already had their replies.
 
 use fusefs_types::{
     PartitionId,
@@ -71,7 +71,7 @@ struct Stored {
     seen: (u32, u8),
     /// Everything up to here is acknowledged, by counter.
     floor: BTreeMap<Origin, u64>,
-    /// Highest number that the partition has answered, by counter.
+    /// Highest number that the partition has replied to, by counter.
     last: BTreeMap<Origin, u64>,
 }
 
@@ -100,7 +100,7 @@ impl Acks {
         counter.outstanding.entry((op.number, 0)).or_default().resent |= resent;
     }
 
-    /// Everything that an earlier process left unanswered is registered.
+    /// Everything that an earlier process left without a reply is registered.
     pub fn resumed(&mut self) {
         self.resuming = false;
     }
@@ -121,7 +121,7 @@ impl Acks {
         counter.outstanding.entry((op.number, op.step)).or_default().substitute.unwrap_or(op)
     }
 
-    /// An attempt ended without an answer.
+    /// An attempt ended without a reply.
     pub fn unknown(&mut self, op: OpId) {
         if let Some(begun) = self.begun(op) {
             begun.unknown = true;
@@ -145,7 +145,7 @@ impl Acks {
         self.counters.get_mut(&op.origin)?.outstanding.get_mut(&(op.number, op.step))
     }
 
-    /// A partition answered an operation and keeps the reply.
+    /// A partition replied to an operation and keeps the reply.
     pub fn stored(&mut self, partition: PartitionId, op: OpId) {
         let stored = self.stored.entry(partition).or_default();
         stored.replies += 1;
@@ -153,7 +153,7 @@ impl Acks {
         *last = op.number.max(*last);
     }
 
-    /// The reply reached its receiver; it answers all steps of the number.
+    /// The reply reached its receiver; it covers all steps of the number.
     pub fn done(&mut self, op: OpId) {
         let Some(counter) = self.counters.get_mut(&op.origin) else { return };
         let steps = counter.outstanding.range((op.number, 0)..=(op.number, u32::MAX));
@@ -231,7 +231,7 @@ impl Acks {
         }
     }
 
-    /// A mutation that carried these ranges was answered.
+    /// A mutation that carried these ranges got its reply.
     pub fn confirm(&mut self, partition: PartitionId, ranges: &[AckRange]) {
         let Some(stored) = self.stored.get_mut(&partition).filter(|_| !ranges.is_empty()) else { return };
         for range in ranges {

@@ -2,11 +2,11 @@
 //! is there, and where a metanode is of an earlier version, gRPC carries the operations.
 
 use crate::transport::CallError;
-use fusefs_proto::{calls, convert::common::envelope as to_wire};
+use fusefs_proto::{convert::common::envelope as to_wire, framed};
 use fusefs_types::{FsError, limits, ops::Envelope};
 use fusefs_wire::{
-    Wires,
-    calls::{CallFault, CallRefusal, Caller, Message, OpenFault},
+    Networking,
+    framed::{CallFault, CallRefusal, Caller, Message, OpenFault},
 };
 use parking_lot::{Mutex, RwLock};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -45,7 +45,7 @@ enum State {
 impl Callers {
     /// The connection to a metanode, if there is one. Else a task makes it, and shows the credential in `envelope`.
     /// Only sessions have one: commands ask once and end.
-    pub(crate) fn to(&self, addr: &str, envelope: &Envelope, wires: &Wires) -> Option<Arc<Caller>> {
+    pub(crate) fn to(&self, addr: &str, envelope: &Envelope, networking: &Networking) -> Option<Arc<Caller>> {
         if envelope.session.0 == 0 {
             return None;
         }
@@ -53,7 +53,7 @@ impl Callers {
         if let Some(known) = server.known() {
             return known;
         }
-        tokio::spawn(open(server, addr.to_owned(), greeting(envelope), wires.clone()));
+        tokio::spawn(open(server, addr.to_owned(), handshake(envelope), networking.clone()));
         None
     }
 
@@ -88,21 +88,21 @@ impl ServerWay {
 }
 
 /// Says who calls. What a request may do is decided by its own envelope.
-fn greeting(envelope: &Envelope) -> Message {
+fn handshake(envelope: &Envelope) -> Message {
     let Envelope { cluster, volume, session, credential, .. } = envelope.clone();
     let who = to_wire(&Envelope { cluster, volume, session, credential, ..Envelope::default() });
-    message(calls::CLIENT, &who)
+    message(framed::CLIENT, &who)
 }
 
 /// A request as it is sent.
 pub(crate) fn message(kind: u8, request: &impl prost::Message) -> Message {
-    Message::new(kind, request.encoded_len(), |out| calls::put(request, out))
+    Message::new(kind, request.encoded_len(), |out| framed::put(request, out))
 }
 
-async fn open(server: Arc<ServerWay>, addr: String, greeting: Message, wires: Wires) {
+async fn open(server: Arc<ServerWay>, addr: String, handshake: Message, networking: Networking) {
     let opening = async {
-        let stream = wires.connect(&addr, CONNECT_TIMEOUT).await.map_err(|_| AGAIN)?;
-        let opened = Caller::open(stream, greeting, limits::GRPC_MESSAGE_BYTES_MAX).await;
+        let stream = networking.connect(&addr, CONNECT_TIMEOUT).await.map_err(|_| AGAIN)?;
+        let opened = Caller::open(stream, handshake, limits::GRPC_MESSAGE_BYTES_MAX).await;
         opened.map_err(|fault| if matches!(fault, OpenFault::Refused(..)) { AGAIN } else { EARLIER })
     };
     let opened = timeout(OPEN_TIMEOUT, opening).await.unwrap_or(Err(AGAIN));
@@ -121,7 +121,7 @@ pub(crate) fn failed(fault: CallFault) -> Option<CallError> {
         CallFault::Refused(CallRefusal::Busy) => FsError::Overloaded,
         CallFault::Lost | CallFault::Refused(_) => FsError::Unavailable,
     };
-    Some(CallError { error, unsent: false, reason: fault.to_string() })
+    Some(CallError { error, unsent: false, reason: fault.to_string(), cause: None })
 }
 
 #[cfg(test)]
@@ -144,13 +144,13 @@ mod tests {
 
     #[tokio::test]
     async fn old_addresses_do_not_pile_up_and_commands_open_nothing() {
-        let (callers, wires) = (Callers::default(), Wires::default());
+        let (callers, networking) = (Callers::default(), Networking::default());
         let session = Envelope { session: SessionId(1), ..Envelope::default() };
         for n in 0..=POOL_MAX {
-            assert!(callers.to(&format!("moved-{n}.invalid:1"), &session, &wires).is_none());
+            assert!(callers.to(&format!("moved-{n}.invalid:1"), &session, &networking).is_none());
         }
         assert_eq!(callers.0.read().len(), 1);
-        assert!(callers.to("command:1", &Envelope::default(), &wires).is_none());
+        assert!(callers.to("command:1", &Envelope::default(), &networking).is_none());
         assert_eq!(callers.0.read().len(), 1);
     }
 }

@@ -2,15 +2,16 @@
 
 use crate::{
     acks::Acks,
+    cluster_clock::ClusterClock,
     counters::RpcCounters,
-    events::{self, Holders},
+    events::{self, SessionListener},
     lease::Lease,
     leased_reads::{LeasedReads, WithKeptFiles},
     maps::watch_map,
     master::{self, MasterClient},
     read_leases::ReadLeaseBug,
     reopen::Opener,
-    retry::{AnsweredNews, Ask, OpReply, Route},
+    retry::{Ask, OpReply, Route, WriteBehindCall},
     routes::Cache,
     sender::{SenderIdentity, Who},
     session,
@@ -25,7 +26,6 @@ use crate::{
 use fusefs_proto::{convert::master as master_convert, master::v1 as pb};
 use fusefs_types::{
     Clock, FsError, FsResult, Ino, PartitionId, Rng,
-    answered::{AnsweredBatch, BatchAnswer},
     cluster::{
         MasterCall, MasterRefusal, MasterReply, SessionGrant, SessionRequest, StoreCredentials, StoreRecord, VolumeMap,
         VolumeSpace,
@@ -37,6 +37,7 @@ use fusefs_types::{
     problems::Problems,
     quota::{FileOwner, Limited, OwnerQuota, TreeQuota},
     read_lease::ORDER_BITS,
+    write_behind::{WriteBehindBatch, WriteBehindReply},
 };
 use parking_lot::Mutex;
 use prost::Message;
@@ -62,7 +63,7 @@ const COUNT_PATIENCE: Duration = Duration::from_secs(1);
 /// again soon.
 const WAITS_PATIENCE: Duration = Duration::from_millis(500);
 
-/// Most counts that are kept for partitions that are away. What has a quota comes and goes.
+/// Most counts that are kept for unreachable partitions. What has a quota comes and goes.
 const COUNTS_MAX: usize = 64 << 10;
 
 /// The outside world of a client.
@@ -90,6 +91,7 @@ struct NewClient {
     transport: Arc<dyn Transport>,
     rng: Arc<dyn Rng>,
     identity: Arc<SenderIdentity>,
+    clock: Arc<ClusterClock>,
     master: MasterClient,
     lease: Lease,
     counters: Arc<RpcCounters>,
@@ -105,7 +107,8 @@ impl NewClient {
         let problems = Problems::new(clock.clone());
         let master = MasterClient::with(ours, others.0, others.1, others.2, Arc::clone(&counters));
         let master = master.noting(problems.clone());
-        NewClient { settings, transport, rng, identity, master, lease: Lease::new(clock), counters, problems }
+        let (lease, clock) = (Lease::new(clock.clone()), Arc::new(ClusterClock::new(clock, identity.clone())));
+        NewClient { settings, transport, rng, identity, clock, master, lease, counters, problems }
     }
 }
 
@@ -129,9 +132,9 @@ impl MetaClient {
         Ok(MetaClient::start(begun, &request, grant, false))
     }
 
-    /// The same for a process that takes a mount over while no master can be asked: with what its predecessor kept
-    /// ([`MetaClient::keepsake`]). Nothing is answered before a partition has confirmed that the session lives, and the
-    /// masters hear of the takeover as soon as they can. None: this is no keepsake of the session.
+    /// Connects a process that takes a mount over while no master is reachable, with what its predecessor kept
+    /// ([`MetaClient::keepsake`]). Nothing is served before a partition has confirmed that the session lives, and the
+    /// masters learn of the takeover as soon as they can. None: this is no keepsake of the session.
     pub fn take_over(
         settings: MetaSettings,
         components: Components,
@@ -177,12 +180,16 @@ impl MetaClient {
     pub async fn store_access(&self) -> Result<(StoreRecord, StoreCredentials), MasterRefusal> {
         self.inner.ask_keys().await
     }
+    /// Whether this is the [`StoreRecord::upload_tag`] that the masters have said last.
+    pub fn has_upload_tag(&self, tag: &str) -> bool {
+        *self.inner.upload_tag.lock() == tag
+    }
 
-    /// `taken_over`: the masters have yet to hear that this process took the session over.
+    /// `taken_over`: the masters have yet to learn that this process took the session over.
     fn start(begun: NewClient, request: &SessionRequest, grant: SessionGrant, taken_over: bool) -> Arc<MetaClient> {
-        let NewClient { settings, transport, rng, identity, master, lease, counters, problems } = begun;
+        let NewClient { settings, transport, rng, identity, clock, master, lease, counters, problems } = begun;
         let (io_timeout, hold, credential) = (settings.io_timeout, settings.ack_hold, settings.credential.present());
-        let opener = Opener::new(settings, request, &grant);
+        let opener = Opener::new(settings, request, &grant, identity.who().credential);
         let (mount, resuming) = (request.mount, request.session.0 != 0);
         identity.set(Who {
             cluster: grant.cluster,
@@ -195,6 +202,7 @@ impl MetaClient {
             transport,
             rng,
             identity,
+            clock,
             edges: master.edges.clone(),
             master,
             cache: Cache::default(),
@@ -218,6 +226,8 @@ impl MetaClient {
             delegated_elsewhere: Mutex::default(),
             recounted_ns: AtomicU64::new(0),
             store_keys: Mutex::new(grant.credentials.clone()),
+            store: Mutex::new(grant.store.clone()),
+            upload_tag: Mutex::new(grant.store.upload_tag()),
             secrets: watch::Sender::new(()),
             grant,
         });
@@ -234,6 +244,14 @@ impl MetaClient {
     /// Faults of this mount: what it waits for and which servers it cannot reach. Its other parts note theirs here.
     pub fn problems(&self) -> &Problems {
         &self.inner.problems
+    }
+    /// The cluster's time.
+    pub fn clock(&self) -> &Arc<ClusterClock> {
+        &self.inner.clock
+    }
+    /// By how much a timestamp that the partition of an inode has issued can exceed [`MetaClient::clock`]; no RPC.
+    pub fn clock_uncertainty_ns(&self, ino: Ino) -> u64 {
+        self.inner.cache.routes().owner(ino.into()).map_or(0, |partition| self.inner.clock.uncertainty_ns(partition.id))
     }
     /// RPCs sent so far.
     pub fn counters(&self) -> &RpcCounters {
@@ -275,13 +293,14 @@ impl MetaClient {
 
     /// One mutation, exactly once under `op`: retried with the same id until there is a result. Without `io_timeout` it
     /// waits for ever; with one, [`FsError::Unavailable`] means that the outcome is unknown and that the same call may
-    /// be repeated. [`FsError::Stale`] when the session has ended.
+    /// be repeated. [`FsError::Stale`] when the session has ended. [`FsError::Unauthenticated`] while it is
+    /// suspended; the outcome is unknown then, too.
     ///
     /// The caller calls [`MetaClient::acknowledge`] when the result has reached its own caller (FUSE), or when it is
     /// recorded (journal); for our own operations a final error needs no acknowledgement.
     pub async fn write(&self, op: OpId, write: Write) -> FsResult<WriteReply> {
         let result = self.write_under(op, &write).await;
-        // The kernel waits for the answer of a request of its own, and the journal records answers before they are
+        // The kernel waits for the reply to a request of its own, and the journal records replies before they are
         // acknowledged; a final error ends all others here.
         if op.origin == Origin::Internal && matches!(result, Err(e) if !e.is_retryable()) {
             self.acknowledge(op);
@@ -300,7 +319,7 @@ impl MetaClient {
         }
         if matches!(result, Err(FsError::TooOld)) {
             // The number lay below an acknowledgement that was sent before this operation began. If an earlier process
-            // of this mount had begun it, too, it was executed and answered then: no second id for it.
+            // of this mount had begun it, too, it was executed and replied to then, so it gets no second id.
             let fresh = inner.next_internal_op();
             if !inner.acks.lock().substitute(op, fresh) {
                 tracing::warn!(?op, "an acknowledged operation was asked for again");
@@ -310,7 +329,7 @@ impl MetaClient {
         }
         match result? {
             OpReply::Write(reply) => Ok(reply),
-            OpReply::Read(_) | OpReply::Answered(_) => Err(FsError::Io),
+            OpReply::Read(_) | OpReply::WriteBehind(_) => Err(FsError::Io),
         }
     }
 
@@ -324,23 +343,23 @@ impl MetaClient {
         result
     }
 
-    /// Tells a partition of operations that this client has answered by itself, until it answers. The partition counts
+    /// Sends write-behind operations of this client to a partition, and retries until it replies. The partition counts
     /// them, so a copy has no effect. 1 RPC. `opened`: the files that the batch makes, and others that were opened
     /// without an RPC since the last batch; the caller has collected them just now. The partition takes the token of
     /// this process, whatever the batch says.
     ///
     /// Errors: Stale (the session has ended), DelegationLost, NotSupported and the like are final. Unavailable only
     /// with `io_timeout`: the outcome is unknown, and the same batch may be sent again.
-    pub async fn send_answered(
+    pub async fn send_write_behind(
         &self,
         partition: PartitionId,
-        batch: &AnsweredBatch,
+        batch: &WriteBehindBatch,
         opened: &[Ino],
-    ) -> FsResult<BatchAnswer> {
+    ) -> FsResult<WriteBehindReply> {
         let order = self.inner.next_order();
-        let news = AnsweredNews { batch, opened, order };
-        match self.mutate(Route::Partition(partition), Ask::Answered(&news)).await? {
-            OpReply::Answered(answer) => Ok(answer),
+        let news = WriteBehindCall { batch, opened, order };
+        match self.mutate(Route::Partition(partition), Ask::WriteBehind(&news)).await? {
+            OpReply::WriteBehind(reply) => Ok(reply),
             OpReply::Write(_) | OpReply::Read(_) => Err(FsError::Io),
         }
     }
@@ -363,15 +382,15 @@ impl MetaClient {
         self.inner.acks.lock().done(op);
     }
 
-    /// One question, linearizable. [`Read::StatFs`], [`Read::Quotas`] and [`Read::Owners`] about a single user or group
-    /// are sums over all partitions: one that does not answer within a second counts with what it said last. A longer
-    /// [`Read::ListTrash`] needs all of them. [`Read::LockWaits`] leaves out those that do not answer soon.
+    /// One linearizable query. [`Read::StatFs`], [`Read::Quotas`] and [`Read::Owners`] about a single user or group are
+    /// sums over all partitions: one that does not reply within a second counts with what it reported last. A longer
+    /// [`Read::ListTrash`] needs all of them. [`Read::LockWaits`] leaves out those that do not reply soon.
     pub async fn read(&self, read: Read) -> FsResult<ReadReply> {
         let mut reply = match read {
             Read::StatFs => return Ok(ReadReply::StatFs(self.statfs().await)),
             Read::Quotas { project } => {
-                let answers = self.ask_all(&read, Limited::Tree(project)).await.into_iter();
-                let trees = answers.filter_map(|a| if let ReadReply::Quotas(trees) = a { Some(trees) } else { None });
+                let replies = self.ask_all(&read, Limited::Tree(project)).await.into_iter();
+                let trees = replies.filter_map(|a| if let ReadReply::Quotas(trees) = a { Some(trees) } else { None });
                 return Ok(ReadReply::Quotas(TreeQuota::sum(trees.flatten())));
             }
             Read::Owners { ref owners } => match owners.first() {
@@ -380,7 +399,7 @@ impl MetaClient {
             },
             Read::ListTrash { limit, .. } if limit > 1 => return self.list_trash(&read).await,
             Read::LockWaits { .. } => return Ok(ReadReply::LockWaits(self.lock_waits(&read).await)),
-            _ => match self.leased.get().filter(|_| read.is_leasable()) {
+            _ => match self.leased.get().filter(|_| read.is_leasable() || matches!(read, Read::LeaseEntries { .. })) {
                 Some(leased) => leased.read(&read).await?,
                 None => self.inner.ask_owner(&read).await?,
             },
@@ -392,17 +411,17 @@ impl MetaClient {
         Ok(reply)
     }
 
-    /// From now on a busy reader asks for read leases, and answers from a cache of so many bytes while they hold. Call
-    /// it before the first mutation and before [`MetaClient::set_holders`]. Those must know of an open before it is
-    /// passed to [`MetaClient::read`].
+    /// From now on a busy reader requests read leases, and is served from a cache of so many bytes while they hold.
+    /// Call it before the first mutation and before [`MetaClient::set_listener`]. The listener must know of an open
+    /// before it is passed to [`MetaClient::read`].
     pub fn use_read_leases(&self, cache_bytes: u64) {
         self.leased.get_or_init(|| Arc::new(LeasedReads::new(self.inner.clone(), cache_bytes)));
     }
 
     /// Injects a bug, for tests of the tests.
     #[doc(hidden)]
-    pub fn plant(&self, bug: Option<ReadLeaseBug>) {
-        self.leased.get().into_iter().for_each(|leased| leased.state.lock().planted = bug);
+    pub fn inject(&self, bug: Option<ReadLeaseBug>) {
+        self.leased.get().into_iter().for_each(|leased| leased.state.lock().injected = bug);
     }
 
     async fn mutate(&self, route: Route, ask: Ask<'_>) -> FsResult<OpReply> {
@@ -422,7 +441,12 @@ impl MetaClient {
         self.inner.lease.wait_ended().await;
     }
 
-    /// Calls that wait for locks, in whatever partition. None if there is only one: its leader finds circles by itself.
+    /// Returns while the session is suspended, because its access token was revoked.
+    pub async fn wait_suspended(&self) {
+        self.inner.lease.wait_suspended().await;
+    }
+
+    /// Calls that wait for locks, in any partition. None if there is only one: its leader finds cycles by itself.
     async fn lock_waits(&self, read: &Read) -> Vec<WaitingCall> {
         let routes = self.inner.cache.routes();
         if routes.map.partitions.len() < 2 {
@@ -431,9 +455,9 @@ impl MetaClient {
         let partitions = routes.map.partitions.iter();
         let asked = partitions.map(|p| tokio::time::timeout(WAITS_PATIENCE, self.inner.ask_partition(p.id, read)));
         let mut calls = Vec::new();
-        for answer in futures::future::join_all(asked).await {
-            // One that does not answer is away, or of an earlier version.
-            if let Ok(Ok(ReadReply::LockWaits(more))) = answer {
+        for reply in futures::future::join_all(asked).await {
+            // A partition that does not reply is unreachable, or of an earlier version.
+            if let Ok(Ok(ReadReply::LockWaits(more))) = reply {
                 calls.extend(more);
             }
         }
@@ -442,8 +466,8 @@ impl MetaClient {
 
     /// What a user or group has, all partitions together.
     async fn owned(&self, read: &Read, owner: FileOwner) -> Vec<OwnerQuota> {
-        let answers = self.ask_all(read, Limited::Owner(owner)).await.into_iter();
-        let parts = answers.filter_map(|a| if let ReadReply::Owners(parts) = a { Some(parts) } else { None });
+        let replies = self.ask_all(read, Limited::Owner(owner)).await.into_iter();
+        let parts = replies.filter_map(|a| if let ReadReply::Owners(parts) = a { Some(parts) } else { None });
         OwnerQuota::sum(parts.flatten())
     }
 
@@ -455,15 +479,15 @@ impl MetaClient {
             .partitions
             .iter()
             .map(|p| tokio::time::timeout(COUNT_PATIENCE, self.inner.ask_partition(p.id, read)));
-        let answers = futures::future::join_all(asked).await;
+        let replies = futures::future::join_all(asked).await;
         let mut counted = self.inner.counted.lock();
         if counted.len() > COUNTS_MAX {
             counted.clear();
         }
         let mut known = Vec::new();
-        for (p, answer) in routes.map.partitions.iter().zip(answers) {
-            if let Ok(Ok(answer)) = answer {
-                counted.insert((p.id, of), answer);
+        for (p, reply) in routes.map.partitions.iter().zip(replies) {
+            if let Ok(Ok(reply)) = reply {
+                counted.insert((p.id, of), reply);
             }
             known.extend(counted.get(&(p.id, of)).cloned());
         }
@@ -473,8 +497,8 @@ impl MetaClient {
     /// Counters summed over all partitions.
     async fn statfs(&self) -> PartitionUsage {
         let mut sum = PartitionUsage::default();
-        for answer in self.ask_all(&Read::StatFs, Limited::Volume).await {
-            let ReadReply::StatFs(u) = answer else { continue };
+        for reply in self.ask_all(&Read::StatFs, Limited::Volume).await {
+            let ReadReply::StatFs(u) = reply else { continue };
             sum.inodes = sum.inodes.saturating_add(u.inodes);
             sum.bytes = sum.bytes.saturating_add(u.bytes);
             sum.inline_bytes = sum.inline_bytes.saturating_add(u.inline_bytes);
@@ -496,8 +520,8 @@ impl MetaClient {
         let routes = self.inner.cache.routes();
         let asked = routes.map.partitions.iter().map(|p| self.inner.run(Route::Partition(p.id), Ask::Read(read)));
         let (mut all, mut end) = (Vec::new(), None);
-        for answer in futures::future::join_all(asked).await {
-            let OpReply::Read(ReadReply::Trash { names, next }) = answer? else { return Err(FsError::Io) };
+        for reply in futures::future::join_all(asked).await {
+            let OpReply::Read(ReadReply::Trash { names, next }) = reply? else { return Err(FsError::Io) };
             all.extend(names);
             end = end.into_iter().chain(next).min();
         }
@@ -522,7 +546,7 @@ impl MetaClient {
     pub fn space(&self) -> VolumeSpace {
         *self.inner.space.lock()
     }
-    /// Renews the lease now to hear of the volume's space. False: it was asked a moment ago ([`RECOUNT_EVERY`]).
+    /// Renews the lease now to learn the volume's space. False: that was requested a moment ago ([`RECOUNT_EVERY`]).
     pub fn recount(&self) -> bool {
         self.inner.renew_now(RECOUNT_EVERY)
     }
@@ -536,7 +560,8 @@ impl MetaClient {
     pub fn lease_valid(&self) -> bool {
         self.inner.lease.valid()
     }
-    /// Waits until the lease is valid. [`FsError::Stale`] when the session has ended.
+    /// Waits until the lease is valid. [`FsError::Stale`] when the session has ended, [`FsError::Unauthenticated`]
+    /// while it is suspended.
     pub async fn wait_lease(&self) -> FsResult<()> {
         self.inner.lease.wait().await
     }
@@ -545,18 +570,18 @@ impl MetaClient {
         self.inner.lease.ended()
     }
 
-    /// Registers what answers holder questions, and opens the event streams. Call it once, before the first open:
-    /// without an answer, orphans wait.
-    pub fn set_holders(&self, mut holders: Arc<dyn Holders>) {
+    /// Registers the listener that replies to open-file queries, and opens the event streams. Call it once, before the
+    /// first open: without a reply, orphans wait.
+    pub fn set_listener(&self, mut listener: Arc<dyn SessionListener>) {
         if let Some(reads) = self.leased.get() {
             self.tasks.lock().push(Task::spawn(reads.clone().follow_limits()));
-            holders = Arc::new(WithKeptFiles { reads: reads.clone(), holders });
+            listener = Arc::new(WithKeptFiles { reads: reads.clone(), listener });
         }
-        let manager = Task::spawn(events::manage(self.inner.clone(), holders.clone()));
-        let teller = Task::spawn(tell::keep(self.inner.clone(), holders));
+        let manager = Task::spawn(events::manage(self.inner.clone(), listener.clone()));
+        let teller = Task::spawn(tell::keep(self.inner.clone(), listener));
         self.tasks.lock().extend([manager, teller]);
     }
-    /// Tells the partitions of closes ([`Holders::closed`]) at once, not within a second: the cluster waits for one.
+    /// Reports closes ([`SessionListener::closed`]) at once, not within a second: the cluster waits for one.
     pub fn tell_closes(&self) {
         self.inner.tell_now.notify_one();
     }

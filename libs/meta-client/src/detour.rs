@@ -13,7 +13,7 @@ const KNOWN_MAX: usize = 16;
 pub(crate) struct Detour {
     /// The first one is asked next.
     metanodes: Mutex<Vec<String>>,
-    /// The masters' last answer came this way.
+    /// The masters' last reply came this way.
     taken: Mutex<bool>,
     problems: Option<Problems>,
 }
@@ -51,9 +51,9 @@ impl Detour {
         }
     }
 
-    /// Notes that a master has answered, this way or directly.
-    pub(crate) fn answered(&self, this_way: bool) {
-        // Locked until it is noted: another answer may come the other way just now.
+    /// Notes that a master has replied, this way or directly.
+    pub(crate) fn replied(&self, this_way: bool) {
+        // The lock is held until it is noted, because another reply may come the other way just now.
         let mut taken = self.taken.lock();
         if *taken == this_way {
             return;

@@ -1,5 +1,5 @@
-//! Servers that cannot be reached from here, though others may reach them. A request that gets no answer says little:
-//! it may wait for a lock or a slow disk. So the client looks at the address meanwhile, with a connection of its own.
+//! Servers that cannot be reached from here, though others may reach them. A request that gets no reply says little:
+//! it may wait for a lock or a slow disk. So the client probes the address meanwhile, with a connection of its own.
 
 use crate::transport::{CallError, Transport};
 use fusefs_types::problems::{EDGE_METANODE, Problems};
@@ -15,13 +15,13 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// A request without an answer for so long makes its client look.
+/// When a request has had no reply for so long, its client probes the server.
 const LOOK_AFTER: Duration = Duration::from_millis(500);
 /// How long a server may take to show itself: longer than the second after which TCP sends a lost first packet again.
 /// Together with [`LOOK_AFTER`] it is less than two seconds: a metanode sends a heartbeat every second, and masters
 /// call it dead after three.
 pub(crate) const SHOW: Duration = Duration::from_millis(1_300);
-/// After so long without an answer it is known whether the server can be reached.
+/// After so long without a reply it is known whether the server can be reached.
 pub(crate) const KNOWN_AFTER: Duration = Duration::from_millis(1_900);
 /// A look counts for so long, for all requests that wait for the same server.
 const COUNTS: Duration = Duration::from_millis(500);
@@ -143,7 +143,7 @@ impl Edges {
     }
 }
 
-/// Waits for an answer while the server can be reached: a server that is cut off will not give it. `reached` looks.
+/// Waits for a reply while the server can be reached: a partitioned server will not send one. `reached` probes it.
 pub(crate) async fn patient<T, L: Future<Output = bool>>(
     limit: Duration,
     call: impl Future<Output = Result<T, CallError>>,
@@ -155,13 +155,13 @@ pub(crate) async fn patient<T, L: Future<Output = bool>>(
         if left.is_zero() {
             return Err(CallError::lost("no answer in time"));
         }
-        if let Ok(answer) = tokio::time::timeout(patience.min(left), &mut call).await {
-            return answer;
+        if let Ok(reply) = tokio::time::timeout(patience.min(left), &mut call).await {
+            return reply;
         }
         patience *= 2;
         tokio::select! {
             biased;
-            answer = &mut call => return answer,
+            reply = &mut call => return reply,
             reached = reached() => if !reached {
                 return Err(CallError::lost("the server cannot be reached"));
             },

@@ -1,4 +1,4 @@
-//! Event streams: one per metanode, kept open, with the answers to holder questions (PROTOCOL 22, 45). The stream of a
+//! Event streams: one per metanode, kept open, with the replies to open-file queries (PROTOCOL 22, 45). The stream of a
 //! metanode that cannot be reached goes through another one.
 
 use crate::{
@@ -12,7 +12,7 @@ use fusefs_types::{
     Ino,
     lock::LockTurn,
     ops::Envelope,
-    stream::{CallBack, ClientBody, ClientEvent, NO_LIST, ServerBody, ServerEvent},
+    stream::{ClientBody, ClientEvent, NO_LIST, Recall, ServerBody, ServerEvent},
 };
 use futures::StreamExt;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -24,8 +24,8 @@ const LIST_MAX: usize = 1 << 16;
 /// Longest pause while no other metanode passes a stream on: mostly its metanode is dead, and all clients ask.
 const REFUSED_MS_MAX: u64 = 10_000;
 
-/// Answers the cluster's questions about this mount.
-pub trait Holders: Send + Sync + 'static {
+/// Replies to the cluster's queries about this mount.
+pub trait SessionListener: Send + Sync + 'static {
     /// True while a handle of this mount is open, is being opened, or could have been created just now.
     fn holds(&self, ino: Ino) -> bool;
     /// All inodes that are open or being opened. Err while files are being made whose numbers are not known yet, if
@@ -35,29 +35,30 @@ pub trait Holders: Send + Sync + 'static {
         Err(NO_LIST)
     }
     /// Files whose last handle was closed since the last call, and that are not open now. A file left out costs a
-    /// question.
+    /// query.
     fn closed(&self) -> Vec<Ino> {
         Vec::new()
     }
-    /// These files were kept, or their close was lost. [`Holders::closed`] is to return those that are not open.
+    /// These files were kept, or their close was lost. [`SessionListener::closed`] is to return those that are not
+    /// open.
     fn released(&self, _inos: &[Ino]) {}
-    /// The stream with this metanode broke: drop what was cached on its word.
+    /// The stream with this metanode broke: drop what was cached on its confirmation.
     fn broken(&self, _addr: &str) {}
     /// The turn of these calls has come, which wait for locks: they should try again.
     fn locks_freed(&self, _turns: &[LockTurn]) {}
     /// Other sessions wait for directories that this one has for itself: it should return them.
-    fn called_back(&self, _asked: &CallBack) {}
+    fn recalled(&self, _asked: &Recall) {}
 }
 
 /// Keeps one listener per metanode of the map.
-pub(crate) async fn manage(inner: Arc<SessionState>, holders: Arc<dyn Holders>) {
+pub(crate) async fn manage(inner: Arc<SessionState>, listener: Arc<dyn SessionListener>) {
     let mut generations = inner.generations.subscribe();
     let mut listeners: BTreeMap<String, Task> = BTreeMap::new();
     loop {
         let addresses = inner.cache.routes().addresses();
         listeners.retain(|addr, _| addresses.contains(addr));
         for addr in addresses {
-            let listen = || Task::spawn(listen(inner.clone(), addr.clone(), holders.clone()));
+            let listen = || Task::spawn(listen(inner.clone(), addr.clone(), listener.clone()));
             listeners.entry(addr.clone()).or_insert_with(listen);
         }
         if generations.changed().await.is_err() {
@@ -66,7 +67,7 @@ pub(crate) async fn manage(inner: Arc<SessionState>, holders: Arc<dyn Holders>) 
     }
 }
 
-async fn listen(inner: Arc<SessionState>, addr: String, holders: Arc<dyn Holders>) {
+async fn listen(inner: Arc<SessionState>, addr: String, listener: Arc<dyn SessionListener>) {
     let pauses = || (Backoff::new(50, 2_000), Backoff::new(250, REFUSED_MS_MAX));
     let (mut backoff, mut refused) = pauses();
     loop {
@@ -74,13 +75,13 @@ async fn listen(inner: Arc<SessionState>, addr: String, holders: Arc<dyn Holders
         if let Ok(Some(stream)) = tokio::time::timeout(ATTEMPT, open(&inner, &addr, other.as_deref())).await {
             let any = tokio::select! {
                 biased;
-                any = follow(&inner, stream, &*holders) => any,
+                any = follow(&inner, stream, &*listener) => any,
                 () = until_reached(&inner, &addr), if other.is_some() => true,
             };
             if any {
                 (backoff, refused) = pauses();
             }
-            holders.broken(&addr);
+            listener.broken(&addr);
         } else if other.is_some() {
             let pause = refused.next(&*inner.rng, Duration::ZERO);
             let _ = tokio::time::timeout(pause, until_reached(&inner, &addr)).await;
@@ -88,7 +89,7 @@ async fn listen(inner: Arc<SessionState>, addr: String, holders: Arc<dyn Holders
         if inner.lease.ended() {
             return;
         }
-        // The next stream takes another way if this one is cut.
+        // The next stream takes another route if this link is broken.
         inner.edges.reaches(&*inner.transport, &addr).await;
         backoff.pause(&*inner.rng, 0, None).await;
     }
@@ -121,19 +122,19 @@ async fn until_reached(inner: &SessionState, addr: &str) {
 }
 
 /// Handles events until the stream breaks; true when there was at least one.
-async fn follow(inner: &SessionState, mut stream: EventStream, holders: &dyn Holders) -> bool {
+async fn follow(inner: &SessionState, mut stream: EventStream, listener: &dyn SessionListener) -> bool {
     let mut any = false;
     while let Some(Ok(event)) = stream.receive.next().await {
         any = true;
-        let answer = ClientEvent { envelope: None, ack: event.id, body: answer(inner, event, holders) };
-        if stream.send.send(answer).await.is_err() {
+        let reply = ClientEvent { envelope: None, ack: event.id, body: reply(inner, event, listener) };
+        if stream.send.send(reply).await.is_err() {
             break;
         }
     }
     any
 }
 
-fn answer(inner: &SessionState, event: ServerEvent, holders: &dyn Holders) -> ClientBody {
+fn reply(inner: &SessionState, event: ServerEvent, listener: &dyn SessionListener) -> ClientBody {
     match event.body {
         ServerBody::Hello => ClientBody::Nothing,
         ServerBody::MapChanged { generation } => {
@@ -141,23 +142,23 @@ fn answer(inner: &SessionState, event: ServerEvent, holders: &dyn Holders) -> Cl
             ClientBody::Nothing
         }
         ServerBody::LocksFreed { turns, .. } => {
-            holders.locks_freed(&turns);
+            listener.locks_freed(&turns);
             ClientBody::Nothing
         }
-        ServerBody::CallBack(asked) => {
-            holders.called_back(&asked);
+        ServerBody::Recall(asked) => {
+            listener.recalled(&asked);
             ClientBody::Nothing
         }
-        ServerBody::HoldersAsked { group, term, inos } => {
+        ServerBody::HeldInodesQuery { group, term, inos } => {
             let order = inner.next_order(); // before the look
-            let held = inos.iter().copied().filter(|ino| holders.holds(*ino)).collect();
-            ClientBody::Holders { group, term, asked: inos, held, order }
+            let held = inos.iter().copied().filter(|ino| listener.holds(*ino)).collect();
+            ClientBody::HeldInodes { group, term, asked: inos, held, order }
         }
         ServerBody::OpenFilesAsked { group, term, after } => {
             let order = inner.next_order(); // before the look
             let routes = inner.cache.routes();
             let mine = |ino: &Ino| routes.owner((*ino).into()).is_none_or(|p| p.id == group);
-            let (inos, doubt) = match holders.open_files(after) {
+            let (inos, doubt) = match listener.open_files(after) {
                 Ok(all) => (all.into_iter().filter(mine).collect::<Vec<_>>(), 0),
                 Err(doubt) => (Vec::new(), doubt),
             };

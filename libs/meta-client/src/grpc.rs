@@ -7,24 +7,24 @@ use crate::{
 };
 use async_trait::async_trait;
 use fusefs_proto::{
-    calls,
     convert::{
-        answered as answered_convert, master as master_convert, node as node_convert, ops, proved,
-        stream as stream_convert, txn,
+        master as master_convert, node as node_convert, ops, proved, stream as stream_convert, txn,
+        write_behind as write_behind_convert,
     },
+    framed,
     master::v1::{MasterResponse, master_client::MasterClient},
     metanode::v1::metanode_client::MetanodeClient,
 };
 use fusefs_types::{
-    FsError, Ino, PartitionId, VolumeId,
-    answered::{AnsweredBatch, BatchAnswer},
+    Cause, FsError, Ino, PartitionId, VolumeId,
     cluster::{CallKind, MasterCall, MasterRefusal, MasterReply, NodeCall, NodeReply},
     limits,
     ops::{Envelope, Read, ReadReply, Reply, Write, WriteReply},
     stream::ClientEvent,
     txn::{PartReply, TxnMessage},
+    write_behind::{WriteBehindBatch, WriteBehindReply},
 };
-use fusefs_wire::{HttpGet, MissingCa, Wires, http_get};
+use fusefs_wire::{HttpGet, MissingCa, Networking, TlsFault, TlsFaultKind, http_get};
 use futures::StreamExt;
 use parking_lot::RwLock;
 use prost::Message;
@@ -42,7 +42,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection that is silent for so long is probed.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// It is given up when the probe gets no answer for so long.
+/// It is given up when the probe gets no reply for so long.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Events queued towards a metanode.
 const EVENTS_QUEUE: usize = 64;
@@ -65,8 +65,8 @@ pub struct GrpcTransport {
     pool: RwLock<BTreeMap<String, Clients>>,
     /// None: gRPC carries everything.
     callers: Option<Callers>,
-    wires: Wires,
-    /// The masters' addresses, as an answer named them last.
+    networking: Networking,
+    /// The masters' addresses, as a reply named them last.
     masters: RwLock<Vec<String>>,
 }
 
@@ -79,18 +79,18 @@ impl Default for GrpcTransport {
 impl GrpcTransport {
     /// A transport without connections, which will be in plain text.
     pub fn new() -> GrpcTransport {
-        GrpcTransport::over(Wires::default())
+        GrpcTransport::over(Networking::default())
     }
 
     /// The same for a cluster that may speak TLS.
-    pub fn over(wires: Wires) -> GrpcTransport {
-        GrpcTransport { callers: Some(Callers::default()), ..GrpcTransport::of_server(wires) }
+    pub fn over(networking: Networking) -> GrpcTransport {
+        GrpcTransport { callers: Some(Callers::default()), ..GrpcTransport::of_server(networking) }
     }
 
     /// For a server, which passes on operations of many mounts: gRPC shows the credential of each one. A connection
-    /// without HTTP counts as that of the mount that it has greeted for.
-    pub fn of_server(wires: Wires) -> GrpcTransport {
-        GrpcTransport { pool: RwLock::default(), callers: None, wires, masters: RwLock::default() }
+    /// without HTTP belongs to the mount that its handshake named.
+    pub fn of_server(networking: Networking) -> GrpcTransport {
+        GrpcTransport { pool: RwLock::default(), callers: None, networking, masters: RwLock::default() }
     }
 
     /// Sends an operation without HTTP. None: gRPC is to carry it, and it surely was not executed yet.
@@ -101,17 +101,17 @@ impl GrpcTransport {
         kind: u8,
         request: impl FnOnce() -> Q + Send,
     ) -> Option<Result<A, CallError>> {
-        let caller = self.callers.as_ref()?.to(addr, envelope, &self.wires)?;
+        let caller = self.callers.as_ref()?.to(addr, envelope, &self.networking)?;
         let request = callers::message(kind, &request());
         match caller.call(request).await {
-            Ok(answer) => Some(calls::read(answer).map_err(|_| CallError::lost("an answer that cannot be read"))),
+            Ok(reply) => Some(framed::read(reply).map_err(|_| CallError::lost("an answer that cannot be read"))),
             Err(fault) => callers::failed(fault).map(Err),
         }
     }
 
-    /// Takes the addresses of the masters from an answer that names them.
-    fn learn_masters(&self, answer: &MasterResponse) {
-        let named = master_convert::masters_named(answer);
+    /// Takes the addresses of the masters from a reply that names them.
+    fn learn_masters(&self, reply: &MasterResponse) {
+        let named = master_convert::masters_named(reply);
         if !named.is_empty() && *self.masters.read() != named {
             *self.masters.write() = named;
         }
@@ -121,7 +121,7 @@ impl GrpcTransport {
         if let Some(clients) = self.pool.read().get(addr) {
             return Ok(clients.clone());
         }
-        let made = connect(addr, &self.wires)?;
+        let made = connect(addr, &self.networking)?;
         let mut pool = self.pool.write();
         if pool.len() >= POOL_MAX && !pool.contains_key(addr) {
             pool.clear(); // calls under way keep theirs
@@ -130,7 +130,7 @@ impl GrpcTransport {
     }
 }
 
-/// Asks for `/healthz`: the server has a thread that answers only that, however busy it is.
+/// Requests `/healthz`: the server has a thread that serves only that, however busy it is.
 async fn shows_itself(addr: &str) -> bool {
     // A name service that is away says nothing about the way to the server.
     let Ok(Ok(addresses)) = tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::lookup_host(addr)).await else {
@@ -145,15 +145,20 @@ async fn shows_itself(addr: &str) -> bool {
     http_get(stream, get).await.is_ok_and(|response| response.status() == 200)
 }
 
-fn connect(addr: &str, wires: &Wires) -> Result<Clients, CallError> {
+fn connect(addr: &str, networking: &Networking) -> Result<Clients, CallError> {
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))
-        .map_err(|e| CallError { error: FsError::Invalid, unsent: true, reason: format!("{addr:?}: {e}") })?
+        .map_err(|e| CallError {
+            error: FsError::Invalid,
+            unsent: true,
+            reason: format!("{addr:?}: {e}"),
+            cause: None,
+        })?
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW);
-    let channel = endpoint.connect_with_connector_lazy(wires.connector(CONNECT_TIMEOUT));
+    let channel = endpoint.connect_with_connector_lazy(networking.connector(CONNECT_TIMEOUT));
     let max = limits::GRPC_MESSAGE_BYTES_MAX;
     Ok(Clients {
         metanode: MetanodeClient::new(channel.clone()).max_decoding_message_size(max).max_encoding_message_size(max),
@@ -161,8 +166,8 @@ fn connect(addr: &str, wires: &Wires) -> Result<Clients, CallError> {
     })
 }
 
-/// Innermost cause, which is what people understand ("Connection refused (os error 111)").
-fn cause(status: &Status) -> String {
+/// Innermost cause, which is what users understand ("Connection refused (os error 111)").
+fn reason(status: &Status) -> String {
     let mut text = if status.message().is_empty() { status.code().to_string() } else { status.message().to_owned() };
     let mut source = status.source();
     while let Some(e) = source {
@@ -170,6 +175,17 @@ fn cause(status: &Status) -> String {
         source = e.source();
     }
     text
+}
+
+fn cause(status: &Status) -> Option<Cause> {
+    if status.code() == Code::InvalidArgument && status.message() == fusefs_proto::convert::cause::UNKNOWN_REQUEST {
+        return Some(Cause::UnknownRequest);
+    }
+    std::iter::successors(status.source(), |&error| error.source()).find_map(|error| match error.downcast_ref() {
+        Some(TlsFault { kind: TlsFaultKind::Expired, .. }) => Some(Cause::ExpiredCertificate),
+        Some(_) => Some(Cause::Certificate),
+        None => error.is::<MissingCa>().then_some(Cause::Certificate),
+    })
 }
 
 /// Whether a connection failed because of the other side or the way there.
@@ -195,7 +211,12 @@ fn unsent(status: &Status) -> bool {
 fn missing_ca(status: &Status) -> Option<MasterRefusal> {
     let mut causes = std::iter::successors(status.source(), |&cause| cause.source());
     let missing = causes.find_map(|cause| cause.downcast_ref::<MissingCa>()).filter(|missing| !missing.is_new)?;
-    Some(MasterRefusal { error: FsError::Unauthenticated, message: missing.to_string(), leader: None })
+    Some(MasterRefusal {
+        error: FsError::Unauthenticated,
+        message: missing.to_string(),
+        leader: None,
+        cause: Some(Cause::Certificate),
+    })
 }
 
 fn failed(status: Status) -> CallError {
@@ -205,7 +226,7 @@ fn failed(status: Status) -> CallError {
         Code::OutOfRange => FsError::TooBig,
         _ => FsError::Unavailable,
     };
-    CallError { error, unsent: unsent(&status), reason: cause(&status) }
+    CallError { error, unsent: unsent(&status), reason: reason(&status), cause: cause(&status) }
 }
 
 /// The same for an operation. A metanode that has too much of this client under way is there, and leads as before.
@@ -216,15 +237,15 @@ fn op_failed(status: Status) -> CallError {
 }
 
 fn undecodable(error: FsError) -> CallError {
-    CallError { error, unsent: false, reason: format!("unusable answer: {error}") }
+    CallError { error, unsent: false, reason: format!("unusable answer: {error}"), cause: None }
 }
 
 #[async_trait]
 impl Transport for GrpcTransport {
     async fn write(&self, addr: &str, envelope: Envelope, write: &Write) -> Result<Reply<WriteReply>, CallError> {
         let request = || ops::write_request(&envelope, write);
-        if let Some(answer) = self.ask(addr, &envelope, calls::WRITE, request).await {
-            return ops::from_write_response(answer?).map_err(undecodable);
+        if let Some(response) = self.ask(addr, &envelope, framed::WRITE, request).await {
+            return ops::from_write_response(response?).map_err(undecodable);
         }
         let mut client = self.clients(addr)?.metanode;
         let reply = client.write(proved::request(&envelope, request())).await.map_err(op_failed)?;
@@ -239,29 +260,29 @@ impl Transport for GrpcTransport {
         read: &Read,
     ) -> Result<Reply<ReadReply>, CallError> {
         let request = || ops::read_request(&envelope, partition, read);
-        if let Some(answer) = self.ask(addr, &envelope, calls::READ, request).await {
-            return ops::from_read_response(answer?).map_err(undecodable);
+        if let Some(response) = self.ask(addr, &envelope, framed::READ, request).await {
+            return ops::from_read_response(response?).map_err(undecodable);
         }
         let mut client = self.clients(addr)?.metanode;
         let reply = client.read(proved::request(&envelope, request())).await.map_err(op_failed)?;
         ops::from_read_response(reply.into_inner()).map_err(undecodable)
     }
 
-    async fn answered(
+    async fn write_behind(
         &self,
         addr: &str,
         envelope: Envelope,
         partition: PartitionId,
-        batch: &AnsweredBatch,
+        batch: &WriteBehindBatch,
         opened: &[Ino],
-    ) -> Result<Reply<BatchAnswer>, CallError> {
-        let request = || answered_convert::request(&envelope, partition, batch, opened);
-        if let Some(answer) = self.ask(addr, &envelope, calls::ANSWERED, request).await {
-            return answered_convert::from_response(answer?).map_err(undecodable);
+    ) -> Result<Reply<WriteBehindReply>, CallError> {
+        let request = || write_behind_convert::request(&envelope, partition, batch, opened);
+        if let Some(response) = self.ask(addr, &envelope, framed::WRITE_BEHIND, request).await {
+            return write_behind_convert::from_response(response?).map_err(undecodable);
         }
         let mut client = self.clients(addr)?.metanode;
         let reply = client.answered(proved::request(&envelope, request())).await.map_err(op_failed)?;
-        answered_convert::from_response(reply.into_inner()).map_err(undecodable)
+        write_behind_convert::from_response(reply.into_inner()).map_err(undecodable)
     }
 
     async fn node(&self, addr: &str, envelope: Envelope, call: &NodeCall) -> Result<Reply<NodeReply>, CallError> {

@@ -1,21 +1,20 @@
 //! Connects [`ReadLeases`] to the session: its reads, its mutations, and what it says about open files.
 //!
-//! Order of locks: the leases, then whatever [`Holders`] takes.
+//! Order of locks: the leases, then whatever [`SessionListener`] takes.
 
 use crate::{
-    events::Holders,
+    events::SessionListener,
     read_leases::{IsLocal, LeaseTicket, ReadLeases},
     retry::{Ask, OpReply, Route},
     state::SessionState,
 };
 use fusefs_types::{
-    FsError, FsResult, Ino, PartitionId,
-    answered::AnsweredBody,
-    limits,
+    FsError, FsResult, Ino, PartitionId, limits,
     lock::LockTurn,
     ops::{Read, ReadReply, Write, WriteReply},
     quota::{Amount, Limited},
-    stream::CallBack,
+    stream::Recall,
+    write_behind::WriteBehindBody,
 };
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -57,9 +56,9 @@ impl Drop for MutationInFlight<'_> {
 
 /// The inodes that lose a name by a batch.
 fn unnamed_by(ask: &Ask<'_>) -> Vec<Ino> {
-    let Ask::Answered(news) = ask else { return Vec::new() };
+    let Ask::WriteBehind(news) = ask else { return Vec::new() };
     let ops = news.batch.ops.iter();
-    let removals = ops.filter(|op| matches!(op.body, AnsweredBody::Write(Write::Unlink(_) | Write::Rename(_))));
+    let removals = ops.filter(|op| matches!(op.body, WriteBehindBody::Write(Write::Unlink(_) | Write::Rename(_))));
     removals.filter_map(|op| op.found.last().copied().map(Ino)).collect()
 }
 
@@ -72,7 +71,7 @@ impl LeasedReads {
         self.session.lease.now_ns()
     }
 
-    /// Answers a leasable read from the cache, or else by its leader.
+    /// Serves a leasable read from the cache, or else from its leader.
     pub async fn read(&self, read: &Read) -> FsResult<ReadReply> {
         let routes = self.session.cache.routes();
         let owner = |ino: Ino| routes.owner(ino.into()).map(|partition| partition.id);
@@ -81,8 +80,15 @@ impl LeasedReads {
         let Some(partition) = owner(read.route().ino).filter(|_| may_lease) else {
             return self.session.ask_owner(read).await;
         };
+        if let Read::LeaseEntries { entries, .. } = read {
+            let covered = self.state.lock().cover_entries(partition, entries, self.now_ns());
+            return match covered {
+                Some(reply) => Ok(reply),
+                None => self.session.ask_owner(read).await,
+            };
+        }
         let is_local: IsLocal<'_> = &|ino| owner(ino).map(|id| id == partition);
-        let cached = || self.state.lock().answer(partition, read, is_local, self.now_ns());
+        let cached = || self.state.lock().reply(partition, read, is_local, self.now_ns());
         if let Some(reply) = cached() {
             return Ok(reply);
         }
@@ -150,7 +156,7 @@ impl LeasedReads {
                 Ok(ReadReply::Owners(owners)) => {
                     all.extend(owners.iter().filter_map(|q| Some((Limited::Owner(q.owner), q.limit?))));
                 }
-                Ok(_) | Err(FsError::UpgradeNeeded) => {} // the partition cannot have such quotas yet
+                Ok(_) => return Err(FsError::Io),
                 Err(error) => return Err(error),
             }
         }
@@ -160,38 +166,38 @@ impl LeasedReads {
 
 /// The open files of the applications, and the kept ones (PROTOCOL 102).
 ///
-/// An open is in `holders` before it looks at the kept files. So with their lock held, or after a file has been
-/// released, `holders` knows each open that has relied on it.
+/// An open is in `listener` before it looks at the kept files. So with their lock held, or after a file has been
+/// released, `listener` knows each open that has relied on it.
 pub(crate) struct WithKeptFiles {
     pub reads: Arc<LeasedReads>,
-    pub holders: Arc<dyn Holders>,
+    pub listener: Arc<dyn SessionListener>,
 }
 
-impl Holders for WithKeptFiles {
+impl SessionListener for WithKeptFiles {
     fn holds(&self, ino: Ino) -> bool {
         self.reads.state.lock().renounce(ino);
-        self.holders.holds(ino)
+        self.listener.holds(ino)
     }
     fn open_files(&self, after: u64) -> Result<Vec<Ino>, u64> {
         let state = self.reads.state.lock();
-        Ok(self.holders.open_files(after)?.into_iter().chain(state.withheld()).collect())
+        Ok(self.listener.open_files(after)?.into_iter().chain(state.withheld()).collect())
     }
     fn closed(&self) -> Vec<Ino> {
         self.reads.state.lock().closes(self.reads.now_ns(), |released| {
-            self.holders.released(released);
-            self.holders.closed()
+            self.listener.released(released);
+            self.listener.closed()
         })
     }
     fn released(&self, inos: &[Ino]) {
-        self.holders.released(inos);
+        self.listener.released(inos);
     }
     fn broken(&self, addr: &str) {
-        self.holders.broken(addr);
+        self.listener.broken(addr);
     }
     fn locks_freed(&self, turns: &[LockTurn]) {
-        self.holders.locks_freed(turns);
+        self.listener.locks_freed(turns);
     }
-    fn called_back(&self, asked: &CallBack) {
-        self.holders.called_back(asked);
+    fn recalled(&self, asked: &Recall) {
+        self.listener.recalled(asked);
     }
 }

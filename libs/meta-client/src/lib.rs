@@ -7,6 +7,7 @@ mod acks;
 mod backoff;
 mod callers;
 mod client;
+mod cluster_clock;
 mod counters;
 mod detour;
 mod edges;
@@ -33,8 +34,9 @@ mod uplink;
 mod waits;
 
 pub use client::{Components, MetaClient, RECOUNT_EVERY};
+pub use cluster_clock::ClusterClock;
 pub use counters::RpcCounters;
-pub use events::Holders;
+pub use events::SessionListener;
 pub use fusefs_types::ops::FEATURE_LEVEL;
 pub use grpc::GrpcTransport;
 pub use master::MasterClient;

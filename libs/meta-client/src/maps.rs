@@ -8,8 +8,8 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// A newer map that no master gave is asked for again after this time, although each answer of a metanode names it, and
-/// each operation that finds no leader wants it.
+/// A newer map that no master returned is requested again after this time, although each reply of a metanode names it,
+/// and each operation that finds no leader wants it.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
 /// Asks for a newer map; returns when to ask for the next one.
@@ -26,7 +26,8 @@ async fn wanted(inner: &SessionState, after: Instant) {
     inner.map_wanted.notified().await;
 }
 
-/// Both. The caller looks at the masters' stream meanwhile: it may end while no master answers the question.
+/// Waits until a newer map is wanted, and requests it. The caller watches the masters' stream meanwhile, because it may
+/// end while no master replies to the request.
 async fn newer(inner: &SessionState, after: Instant) -> Instant {
     wanted(inner, after).await;
     refresh(inner).await
@@ -37,7 +38,7 @@ async fn newer(inner: &SessionState, after: Instant) -> Instant {
 ///
 /// The stream comes from the master that leads; the others name that master. When it dies, hangs or cannot be reached,
 /// the stream ends within some seconds, so that an idle mount need not wait for its next renewal to find out that no
-/// master answers.
+/// master responds.
 pub(crate) async fn watch_map(inner: Arc<SessionState>) {
     let volume = inner.identity.who().volume;
     let (mut backoff, mut next) = (Backoff::new(100, 5_000), Instant::now());

@@ -1,5 +1,5 @@
 //! Calls to the masters: any order of addresses, follow the leader, go through a metanode when no master can be
-//! reached, and say what is wrong when no master answers.
+//! reached, and report what is wrong when no master responds.
 
 mod quorum;
 
@@ -14,7 +14,7 @@ use crate::{
 };
 use bytes::Bytes;
 use fusefs_types::{
-    FsError, Rng, VolumeId,
+    Cause, Failure, FsError, Rng, VolumeId,
     cluster::{CallKind, MasterCall, MasterRefusal, MasterReply},
     ops::Envelope,
     problems::Problems,
@@ -29,7 +29,7 @@ const QUICK: Duration = Duration::from_secs(3);
 /// An attempt takes at least so long, however many masters there are.
 const SHARE_MIN: Duration = Duration::from_millis(750);
 
-/// Hints followed without a pause; after a change of leaders they may point in circles.
+/// Hints followed without a pause; after a change of leaders they may form a cycle.
 const HINTS_AT_ONCE: usize = 4;
 
 /// Metanodes that are asked without a pause. When so many of them reach no master either, the others will not.
@@ -46,7 +46,7 @@ pub struct MasterClient {
     rng: Arc<dyn Rng>,
     identity: Arc<SenderIdentity>,
     counters: Arc<RpcCounters>,
-    /// Leader as last heard, and the address to try next without one.
+    /// The last known leader, and the address to try next without one.
     place: Mutex<(Option<String>, usize)>,
     /// Which masters and metanodes can be reached from here.
     pub(crate) edges: Arc<Edges>,
@@ -64,7 +64,7 @@ enum Way {
 /// How a call is made.
 #[derive(Clone, Copy)]
 enum Manner<'a> {
-    /// Until there is an answer, or no time left.
+    /// Until there is a reply, or no time left.
     Patient,
     /// No longer than until it is known that metanodes reach no master either, or that too few masters are left to
     /// elect a leader.
@@ -74,16 +74,16 @@ enum Manner<'a> {
 }
 
 /// What a master said, if anything came back.
-type MasterAnswer = Result<Result<MasterReply, MasterRefusal>, CallError>;
+type MasterResult = Result<Result<MasterReply, MasterRefusal>, CallError>;
 
 /// What a call has tried so far.
 struct Tries {
     begin: Instant,
     /// By address, why it did not help.
-    failures: BTreeMap<String, String>,
+    failures: BTreeMap<String, Failure>,
     busy: Option<FsError>,
     /// The last reason that a master has given itself.
-    reason: Option<String>,
+    reason: Option<Failure>,
     /// A master has taken the credential.
     admitted: bool,
     /// The first refusal of the credential. Another master may take it: while the cluster's token is being changed, the
@@ -119,13 +119,13 @@ impl Tries {
 
     fn nobody(&self) -> MasterRefusal {
         let reason = self.reason.clone().filter(|reason| self.failures.values().any(|why| why == reason));
-        let text = reason.unwrap_or_else(|| unanswered(self.begin, &self.failures));
-        refusal(self.busy.unwrap_or(FsError::Unavailable), &text)
+        let Failure { text, cause } = reason.unwrap_or_else(|| unanswered(self.begin, &self.failures));
+        MasterRefusal { cause, ..refusal(self.busy.unwrap_or(FsError::Unavailable), &text) }
     }
 
     /// No master takes the credential. The refusal says whose it is; here come those that said something else.
     fn refused(&self, mut refusal: MasterRefusal) -> MasterRefusal {
-        let others = self.failures.iter().filter(|(_, why)| *why != REFUSED);
+        let others = self.failures.iter().filter(|(_, why)| why.text != REFUSED);
         let others: Vec<String> = others.map(|(addr, why)| format!("{addr}: {why}")).collect();
         if !others.is_empty() {
             refusal.message = format!("{}. The others: {}", refusal.message, others.join("; "));
@@ -210,7 +210,7 @@ impl MasterClient {
         self.edges.is_cut(&self.transport, metanode)
     }
 
-    /// Waits for the answer of a metanode while the metanode can be reached. Without an answer this starts a look in
+    /// Waits for the reply of a metanode while the metanode can be reached. Without a reply this starts a probe in
     /// the background, so that [`MasterClient::is_cut`] knows.
     ///
     /// # Errors
@@ -221,11 +221,11 @@ impl MasterClient {
         limit: Duration,
         call: impl Future<Output = Result<T, CallError>>,
     ) -> Result<T, CallError> {
-        let answer = patient(limit, call, || self.edges.reaches(&*self.transport, metanode)).await;
-        if answer.is_err() {
+        let reply = patient(limit, call, || self.edges.reaches(&*self.transport, metanode)).await;
+        if reply.is_err() {
             self.edges.glance(&self.transport, metanode);
         }
-        answer
+        reply
     }
 
     async fn ask(&self, manner: Manner<'_>, call: MasterCall, limit: Duration) -> Result<MasterReply, MasterRefusal> {
@@ -243,11 +243,11 @@ impl MasterClient {
             let limit = if call.is(CallKind::Slow) { left } else { left.min(QUICK).min(share) };
             self.counters.add("master");
             let began = Instant::now();
-            let answer = self.attempt(&way, self.envelope(manner, tries, limit), &call, limit, looks).await;
-            if looks && let (Err(_), Way::Direct(addr)) = (&answer, &way) {
+            let reply = self.attempt(&way, self.envelope(manner, tries, limit), &call, limit, looks).await;
+            if looks && let (Err(_), Way::Direct(addr)) = (&reply, &way) {
                 self.glance(addr);
             }
-            let moved = match self.learn(&way, answer, began.elapsed() >= limit, tries) {
+            let moved = match self.learn(&way, reply, began.elapsed() >= limit, tries) {
                 ControlFlow::Break(result) => return result,
                 ControlFlow::Continue(moved) => moved,
             };
@@ -308,7 +308,7 @@ impl MasterClient {
     }
 
     /// Whether no master can lead, as far as this client sees: at most half of them can be reached, and these were
-    /// asked in vain and name no leader. One of them has answered: a client that reaches no master at all asks
+    /// tried in vain and name no leader. One of them has replied: a client that reaches no master at all goes through
     /// metanodes.
     fn lacks_majority(&self, tries: &Tries) -> bool {
         // An address that was given may be a former one, or another name of a master: it would count as one more.
@@ -364,7 +364,7 @@ impl MasterClient {
         call: &MasterCall,
         limit: Duration,
         looks: bool,
-    ) -> MasterAnswer {
+    ) -> MasterResult {
         let attempt = async {
             match way {
                 Way::Direct(addr) if !looks => self.transport.master(addr, envelope, call).await,
@@ -393,7 +393,7 @@ impl MasterClient {
     fn learn(
         &self,
         way: &Way,
-        answer: MasterAnswer,
+        response: MasterResult,
         late: bool,
         tries: &mut Tries,
     ) -> ControlFlow<Result<MasterReply, MasterRefusal>, bool> {
@@ -407,25 +407,25 @@ impl MasterClient {
                 addr
             }
         };
-        match answer {
+        match response {
             Ok(Ok(reply)) => {
                 if matches!(way, Way::Direct(_)) {
                     self.place.lock().0 = Some(addr.clone());
                 }
-                self.detour.answered(matches!(way, Way::Around(_)));
+                self.detour.replied(matches!(way, Way::Around(_)));
                 return ControlFlow::Break(Ok(reply));
             }
             Ok(Err(r)) if r.error == FsError::NotLeader && matches!(way, Way::Direct(_)) => {
                 tries.admitted = true;
-                tries.failures.insert(addr.clone(), not_leader(r.leader.as_deref()));
+                tries.failures.insert(addr.clone(), not_leader(r.leader.as_deref()).into());
                 tries.leader.clone_from(&r.leader);
                 return ControlFlow::Continue(self.redirect(addr, r.leader));
             }
             Ok(Err(r)) if matches!(r.error, FsError::Unavailable | FsError::Overloaded) => {
                 tries.admitted = true;
-                tries.reason = Some(r.message.clone()).filter(|why| matches!(way, Way::Direct(_)) && !why.is_empty());
-                tries.failures.insert(addr.clone(), r.message);
+                tries.reason = (matches!(way, Way::Direct(_)) && !r.message.is_empty()).then(|| r.clone().into());
                 tries.busy = Some(r.error);
+                tries.failures.insert(addr.clone(), r.into());
             }
             Ok(Err(r)) if r.error == FsError::Unauthenticated && matches!(way, Way::Direct(_)) => {
                 tries.failures.insert(addr.clone(), REFUSED.into());
@@ -439,7 +439,7 @@ impl MasterClient {
             Ok(Err(r))
                 if r.error == FsError::WrongCluster && (matches!(way, Way::Around(_)) || self.is_former(way)) =>
             {
-                tries.failures.insert(addr.clone(), r.message);
+                tries.failures.insert(addr.clone(), r.into());
             }
             Ok(Err(r)) => return ControlFlow::Break(Err(r)),
             // A metanode of an older version does not know how to pass it on; another one may.
@@ -447,8 +447,8 @@ impl MasterClient {
                 return ControlFlow::Break(Err(refusal(e.error, &format!("master {addr}: {e}"))));
             }
             // The last attempt may have had no time; the reason of an earlier one says more.
-            Err(e) if late => drop(tries.failures.entry(addr.clone()).or_insert(e.reason)),
-            Err(e) => drop(tries.failures.insert(addr.clone(), e.reason)),
+            Err(_) if late && tries.failures.contains_key(addr) => {}
+            Err(e) => drop(tries.failures.insert(addr.clone(), Failure { text: e.reason, cause: e.cause })),
         }
         match way {
             Way::Direct(_) => self.next(addr),
@@ -461,7 +461,7 @@ impl MasterClient {
     }
 
     /// The map stream of a volume, from the master to ask now; None = it gave none, and the next call asks another.
-    /// Metanodes pass no map stream on: while no master can be reached, this client fetches the map when an answer
+    /// Metanodes pass no map stream on: while no master can be reached, this client fetches the map when a reply
     /// names a newer one.
     pub(crate) async fn watch(&self, volume: VolumeId) -> Option<MapStream> {
         let addr = self.target()?;
@@ -472,7 +472,7 @@ impl MasterClient {
                     // The master can be reached again, and calls should know.
                     self.edges.reaches(&*self.transport, &addr).await;
                 }
-                self.detour.answered(false);
+                self.detour.replied(false);
                 Some(stream)
             }
             Ok(Err(_)) | Err(_) => {
@@ -483,14 +483,14 @@ impl MasterClient {
     }
 
     /// A master gives no map stream, because it does not lead. The stream and the next calls go to the leader that it
-    /// names. Answers to calls do not tell who that is: the other masters pass calls on.
+    /// names. Replies to calls do not show who that is, because the other masters forward calls.
     pub(crate) fn led_by(&self, leader: Option<String>) {
         if let Some(leader) = leader.filter(|addr| !self.edges.is_cut(&self.transport, addr)) {
             self.place.lock().0 = Some(leader);
         }
     }
 
-    /// The masters as they have told themselves, and then the addresses that were given: those are only a beginning.
+    /// The addresses that the masters have reported, and then those that were given, which are only a starting point.
     fn masters(&self) -> Vec<String> {
         let mut all = self.transport.masters();
         let given: Vec<String> = self.settings.masters.iter().filter(|addr| !all.contains(addr)).cloned().collect();
@@ -541,19 +541,22 @@ impl MasterClient {
 }
 
 /// Says of each address why it has not helped since `begin`.
-fn unanswered(begin: Instant, failures: &BTreeMap<String, String>) -> String {
+fn unanswered(begin: Instant, failures: &BTreeMap<String, Failure>) -> Failure {
+    let mut of_tls = failures.iter().filter(|(_, why)| why.cause.is_some_and(Cause::is_tls));
+    let cause = match of_tls.next() {
+        Some((addr, why)) if of_tls.count() + 1 == failures.len() => return why.clone().within(addr),
+        first => first.and_then(|(_, why)| why.cause),
+    };
     let mut lines: Vec<String> = failures.iter().map(|(addr, why)| format!("{addr}: {why}")).collect();
     if lines.is_empty() {
         lines.push("none can be reached".into());
     }
-    if lines.iter().all(|line| line.contains(fusefs_wire::CA_FILE)) {
-        return lines.swap_remove(0);
-    }
-    format!(
+    let text = format!(
         "no master could answer within {:.0} s: {}. Check the addresses and that a majority of the masters runs.",
         begin.elapsed().as_secs_f32(),
         lines.join("; ")
-    )
+    );
+    Failure { text, cause }
 }
 
 fn not_leader(hint: Option<&str>) -> String {
@@ -564,5 +567,5 @@ fn not_leader(hint: Option<&str>) -> String {
 }
 
 pub(crate) fn refusal(error: FsError, message: &str) -> MasterRefusal {
-    MasterRefusal { error, message: message.to_owned(), leader: None }
+    MasterRefusal { error, message: message.to_owned(), leader: None, cause: None }
 }

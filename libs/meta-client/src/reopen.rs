@@ -12,11 +12,12 @@ use crate::{
 use bytes::Bytes;
 use fusefs_types::{
     FsError, VolumeId,
+    auth::access_words,
     cluster::{MasterCall, MasterRefusal, MasterReply, SessionGrant, SessionRequest, StoreCredentials, StoreRecord},
 };
 use std::{sync::atomic::Ordering, time::Duration};
 
-/// Pauses while the masters refuse all that this mount can show: that lasts until people have done something.
+/// Pauses while the masters refuse all that this mount can present, which lasts until an operator intervenes.
 const REFUSED_MS: (u64, u64) = (1_000, 8_000);
 /// How long the masters may take to say the store's keys: a request to the store waits for them.
 const KEYS_PATIENCE: Duration = Duration::from_secs(3);
@@ -31,13 +32,32 @@ pub(crate) struct Opener {
     /// The secret and the credential were both tried since the last pause.
     turned: bool,
     pauses: Backoff,
+    /// What the token file had when the masters last got it.
+    presented: Bytes,
+    /// The masters have asked for it, and it was sent.
+    was_wanted: bool,
 }
 
 impl Opener {
     /// For the session of a grant; `settings` have the source of the mount's credential.
-    pub fn new(settings: MetaSettings, request: &SessionRequest, grant: &SessionGrant) -> Opener {
+    pub fn new(settings: MetaSettings, request: &SessionRequest, grant: &SessionGrant, presented: Bytes) -> Opener {
         let request = SessionRequest { session: grant.session, token: grant.token, ..request.clone() };
-        Opener { settings, request, masters: None, turned: false, pauses: pauses() }
+        Opener { settings, request, masters: None, turned: false, pauses: pauses(), presented, was_wanted: false }
+    }
+
+    /// Whether the masters should get the mount's credential now: they `want` it, or the file has another access token.
+    /// They record it, so that revoking the previous one does not affect the session. Each credential gets one attempt.
+    pub fn has_token_to_present(&mut self, want: bool) -> bool {
+        // Mount tokens cannot be revoked, and reading one may block.
+        if self.request.token.attach != 0 {
+            return false;
+        }
+        let now = self.settings.credential.present();
+        let is_new = now != self.presented && access_words(&now).or_else(|| access_words(&self.presented)).is_some();
+        self.presented = now;
+        let is_due = is_new || (want && !self.was_wanted);
+        self.was_wanted |= want;
+        is_due
     }
 
     /// The next call opens the session.
@@ -115,12 +135,25 @@ impl SessionState {
         asked
     }
 
-    /// Takes the store's keys as a master gave them.
-    pub fn take_keys(&self, keys: StoreCredentials) {
+    /// Takes the store's record and keys as a master gave them.
+    pub fn take_store(&self, store: StoreRecord, keys: StoreCredentials) {
+        let tag = store.upload_tag();
+        let has_moved = std::mem::replace(&mut *self.store.lock(), store).upload_tag() != tag;
+        *self.upload_tag.lock() = tag;
         let before = std::mem::replace(&mut *self.store_keys.lock(), keys.clone());
-        if before != keys {
+        if has_moved || before != keys {
             self.secrets.send_replace(());
         }
+    }
+
+    /// Fetches the store's record if a lease shows that it has changed, or `is_wanted`. No upload uses the old one from
+    /// now on, so the call also confirms to the masters that this mount has followed.
+    pub async fn follow_store(&self, tag: String, is_wanted: bool) {
+        if tag.is_empty() || (!is_wanted && self.store.lock().upload_tag() == tag) {
+            return;
+        }
+        *self.upload_tag.lock() = tag;
+        let _ = self.ask_keys().await; // the next renewal or request to the store tries again
     }
 
     /// Asks the masters for the store's present keys.
@@ -128,7 +161,7 @@ impl SessionState {
         let call = MasterCall::StoreAccess(self.grant.volume.id);
         match self.master.call_within(call, KEYS_PATIENCE).await? {
             MasterReply::StoreAccess(store, keys) => {
-                self.take_keys(keys.clone());
+                self.take_store(store.clone(), keys.clone());
                 Ok((store, keys))
             }
             _ => Err(refusal(FsError::Io, "the masters answered something else than was asked")),
@@ -138,6 +171,7 @@ impl SessionState {
     /// The grant with the present secrets.
     pub fn present_grant(&self) -> SessionGrant {
         let secret = if self.grant.secret.is_empty() { Bytes::new() } else { self.identity.who().credential };
-        SessionGrant { secret, credentials: self.store_keys.lock().clone(), ..self.grant.clone() }
+        let store = self.store.lock().clone();
+        SessionGrant { secret, store, credentials: self.store_keys.lock().clone(), ..self.grant.clone() }
     }
 }

@@ -10,17 +10,16 @@ use crate::{
 };
 use fusefs_deadline::Deadline;
 use fusefs_types::{
-    FsError, FsResult, Ino, PartitionId, RangeKey,
-    answered::{AnsweredBatch, BatchAnswer},
-    auth,
+    FsError, FsResult, Ino, PartitionId, RangeKey, auth,
     cluster::PartitionInfo,
-    ids::{AckRange, OpId},
-    ops::{Envelope, Read, ReadReply, Refusal, Reply, Write, WriteReply},
+    ids::{AckRange, OpId, Origin},
+    ops::{Envelope, FLOOR_LEVEL, Read, ReadReply, Refusal, Reply, Write, WriteReply},
+    write_behind::{WriteBehindBatch, WriteBehindReply},
 };
 use std::{pin::pin, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// Pause after a metanode has refused this mount's credential, in ms: that lasts until people have done something.
+/// Pause after a metanode has refused this mount's credential, in ms. That lasts until an operator intervenes.
 const REFUSED_MS: u32 = 1_000;
 /// An operation that has found no leader for so long wants a newer map. Elections are over sooner: with a shorter time
 /// all clients would ask the masters at each of them.
@@ -31,12 +30,24 @@ pub(crate) enum Ask<'a> {
     /// The id the caller knows and the one it is sent under.
     Write(OpId, OpId, &'a Write),
     Read(&'a Read),
-    Answered(&'a AnsweredNews<'a>),
+    WriteBehind(&'a WriteBehindCall<'a>),
+}
+
+impl Ask<'_> {
+    /// None: it waits until the session resumes, because no caller would send it again.
+    fn error_if_suspended(&self) -> Option<FsError> {
+        match self {
+            Ask::Write(op, ..) => (op.origin != Origin::Internal).then_some(FsError::Unauthenticated),
+            // Background tasks take any other error for the partition's reply.
+            Ask::Read(_) => Some(FsError::Unavailable),
+            Ask::WriteBehind(_) => None,
+        }
+    }
 }
 
 /// What this client has done by itself in a partition.
-pub(crate) struct AnsweredNews<'a> {
-    pub batch: &'a AnsweredBatch,
+pub(crate) struct WriteBehindCall<'a> {
+    pub batch: &'a WriteBehindBatch,
     /// Files that it has opened.
     pub opened: &'a [Ino],
     /// Number of a call that would have opened them: closes with a lower one came before.
@@ -46,7 +57,7 @@ pub(crate) struct AnsweredNews<'a> {
 pub(crate) enum OpReply {
     Write(WriteReply),
     Read(ReadReply),
-    Answered(BatchAnswer),
+    WriteBehind(WriteBehindReply),
 }
 
 /// Where an operation goes.
@@ -77,7 +88,7 @@ enum Next {
 }
 
 impl Next {
-    /// Why the operation waits, for people. `owned`: a partition is known that owns its key.
+    /// Why the operation waits, for users. `owned`: a partition is known that owns its key.
     fn why(&self, owned: bool) -> Why {
         let (what, remedy) = match self {
             Next::Elsewhere => (
@@ -91,10 +102,13 @@ impl Next {
                 "an operation over several partitions is not finished, or a client does not return a directory",
                 "start the metanodes that are down; see `fusefs status` for that client",
             ),
+            Next::Later(_, FsError::UpgradeNeeded) => {
+                ("the partition's leader is at a lower feature level", "finish the upgrade of the metanodes")
+            }
             Next::Later(_, FsError::ClockSkew) => ("the clocks of metanodes differ", "set them right"),
             Next::Later(_, FsError::Unauthenticated) => (
-                "a metanode refuses this mount, as its cluster token has changed",
-                "give all servers and this mount the same token file",
+                "a metanode refuses this mount, as its cluster token has changed or the mount's token was revoked",
+                "give all servers the same token file, and this mount a valid one",
             ),
             Next::Later(..) => (
                 "the partition's leader misses a majority of its metanodes, or a master that knows this client",
@@ -126,6 +140,10 @@ impl SessionState {
             if self.lease.ended() {
                 return Err(FsError::Stale);
             }
+            // Only after an attempt and its pause, so that a caller that retries does not spin.
+            if let Some(error) = ask.error_if_suspended().filter(|_| attempt > 0 && self.lease.is_suspended()) {
+                return Err(error);
+            }
             let routes = self.cache.routes();
             let partition = match route {
                 Route::Key(key) => routes.owner(key),
@@ -134,7 +152,7 @@ impl SessionState {
             let next = match partition {
                 Some(partition) => {
                     let Some(way) = self.way(partition, attempt) else { return Err(FsError::Io) };
-                    match self.attempt(partition, &way, &ask, routes.map.generation, end()).await {
+                    match self.attempt_at_floor(partition, &way, &ask, routes.map.generation, end()).await {
                         Ok(result) => {
                             end_turn(turn, true);
                             return result;
@@ -159,7 +177,7 @@ impl SessionState {
                 waiting.get_or_insert_with(|| self.waits.begin(id, begin, why)).goes_on(why);
             }
             if matches!(next, Next::Elsewhere) && begin.elapsed() >= MAP_AFTER {
-                // The metanodes of an old map may all be gone, and no answer names a newer one.
+                // The metanodes of an old map may all be gone, and no reply names a newer one.
                 self.map_wanted.notify_one();
             }
             let members = partition.map_or(1, |p| p.members.len());
@@ -169,9 +187,9 @@ impl SessionState {
                 Next::Elsewhere => backoff.pause(&*self.rng, 0, end()).await,
                 Next::Later(least, _) => backoff.pause(&*self.rng, least, end()).await,
                 Next::Refresh => {
-                    // Without an answer nothing is known about the key: an operation must not be refused for that.
+                    // Without a reply nothing is known about the key: an operation must not be refused for that.
                     let fresh = self.refresh(routes.map.generation).await;
-                    // A newer map may answer a question that is older than this operation.
+                    // A newer map may be the reply to a request that is older than this operation.
                     looked |= fresh && self.cache.generation() == routes.map.generation;
                     if !fresh || (self.cache.generation() == routes.map.generation && partition.is_some()) {
                         backoff.pause(&*self.rng, 0, end()).await;
@@ -194,22 +212,22 @@ impl SessionState {
         deadline.wait(self.uplink.turn(partition, bytes)).await.map(Some).ok_or(FsError::Unavailable)
     }
 
-    /// A question to the owner of its key.
+    /// Sends a query to the owner of its key.
     pub async fn ask_owner(&self, read: &Read) -> FsResult<ReadReply> {
         // The root's partition knows who has a limit.
         let key = if matches!(read, Read::Owners { .. }) { Ino::ROOT.into() } else { read.route() };
         // Boxed: a read has several ways here, and its future is moved often.
         match Box::pin(self.run(Route::Key(key), Ask::Read(read))).await? {
             OpReply::Read(reply) => Ok(reply),
-            OpReply::Write(_) | OpReply::Answered(_) => Err(FsError::Io),
+            OpReply::Write(_) | OpReply::WriteBehind(_) => Err(FsError::Io),
         }
     }
 
-    /// A question to one partition.
+    /// Sends a query to one partition.
     pub async fn ask_partition(&self, partition: PartitionId, read: &Read) -> FsResult<ReadReply> {
         match self.run(Route::Partition(partition), Ask::Read(read)).await? {
             OpReply::Read(reply) => Ok(reply),
-            OpReply::Write(_) | OpReply::Answered(_) => Err(FsError::Io),
+            OpReply::Write(_) | OpReply::WriteBehind(_) => Err(FsError::Io),
         }
     }
 
@@ -227,7 +245,7 @@ impl SessionState {
         })
     }
 
-    /// Waits for an answer while the server can be reached.
+    /// Waits for a reply while the server can be reached.
     async fn patient<T>(
         &self,
         addr: &str,
@@ -257,13 +275,44 @@ impl SessionState {
                     _ => {}
                 }
             }
-            Ask::Answered(AnsweredNews { batch, order, .. }) => {
+            Ask::WriteBehind(WriteBehindCall { batch, order, .. }) => {
                 self.counters.add("answered");
                 envelope.order = *order;
-                // The partition dates nothing before the answers of this client.
+                // The partition dates nothing before the write-behind operations of this client.
                 let told = batch.ops.last().map(|op| op.told).unwrap_or_default();
                 envelope.hlc = envelope.hlc.max(told);
             }
+        }
+    }
+
+    /// One attempt, but file data goes only to a partition that a reply has shown to be at the floor. A leader of
+    /// release b7cace5d may lag, and would take the time in a commit's `trunc_seq` for proof that the writer has seen
+    /// every truncation. The other mutations that it does not know it refuses.
+    async fn attempt_at_floor(
+        &self,
+        partition: &PartitionInfo,
+        way: &Way,
+        ask: &Ask<'_>,
+        generation: u64,
+        end: Option<Instant>,
+    ) -> Result<FsResult<OpReply>, Next> {
+        let has_data = matches!(ask, Ask::WriteBehind(_) | Ask::Write(.., Write::Commit(_) | Write::Append(_)));
+        let lags = || self.cache.level_of(partition.id) < FLOOR_LEVEL;
+        let wait = Next::Later(REFUSED_MS, FsError::UpgradeNeeded);
+        if has_data && lags() {
+            // Mostly the reply to an open or a create has shown the level, but not to a restarted client.
+            if let Err(error) =
+                Box::pin(self.attempt(partition, way, &Ask::Read(&Read::StatFs), generation, end)).await?
+            {
+                return Ok(Err(error));
+            }
+            if lags() {
+                return Err(wait);
+            }
+        }
+        match self.attempt(partition, way, ask, generation, end).await? {
+            Err(FsError::UpgradeNeeded) if lags() => Err(wait),
+            result => Ok(result),
         }
     }
 
@@ -278,7 +327,7 @@ impl SessionState {
     ) -> Result<FsResult<OpReply>, Next> {
         let limit = end.map_or(ATTEMPT, |e| ATTEMPT.min(e.saturating_duration_since(Instant::now())));
         let relay = if way.relay { way.leader.to_string() } else { String::new() };
-        let prove = self.lease.masters_away();
+        let prove = self.lease.masters_unreachable();
         let mut envelope = Envelope { relay, prove, ..self.identity.envelope(generation, limit) };
         self.complete(&mut envelope, partition.id, ask);
         let (acks, asked) = (envelope.acks.clone(), self.lease.now_ns());
@@ -292,9 +341,9 @@ impl SessionState {
                 let call = self.transport.read(&way.to, envelope, named, read);
                 self.patient(&way.to, limit, call).await.map(|reply| wrap(reply, OpReply::Read))
             }
-            Ask::Answered(news) => {
-                let call = self.transport.answered(&way.to, envelope, partition.id, news.batch, news.opened);
-                self.patient(&way.to, limit, call).await.map(|reply| wrap(reply, OpReply::Answered))
+            Ask::WriteBehind(news) => {
+                let call = self.transport.write_behind(&way.to, envelope, partition.id, news.batch, news.opened);
+                self.patient(&way.to, limit, call).await.map(|reply| wrap(reply, OpReply::WriteBehind))
             }
         };
         match called {
@@ -303,6 +352,9 @@ impl SessionState {
                 self.newer_map(reply.head.map_generation);
                 if reply.result.is_ok() {
                     self.cache.note_level(partition.id, reply.head.level);
+                }
+                if reply.head.time_ns > 0 && reply.result.is_ok() {
+                    self.clock.note_reply(partition.id, reply.head.time_ns, asked);
                 }
                 if reply.head.lease_ms > 0 && reply.result.is_ok() {
                     self.lease.extend(asked, u64::from(reply.head.lease_ms).min(self.lease_ms()));
@@ -333,7 +385,7 @@ impl SessionState {
         Next::Later(REFUSED_MS, FsError::Unauthenticated)
     }
 
-    /// Learns from an answer: who leads, which acknowledgements arrived, and what to do next.
+    /// Learns from a reply: who leads, which acknowledgements arrived, and what to do next.
     fn learn(
         &self,
         partition: &PartitionInfo,
@@ -343,7 +395,7 @@ impl SessionState {
         result: Result<OpReply, Refusal>,
     ) -> Result<FsResult<OpReply>, Next> {
         let refusal = match result {
-            Ok(answer) => {
+            Ok(reply) => {
                 if !way.relay {
                     self.cache.set_leader(partition.id, &way.to);
                 }
@@ -355,7 +407,7 @@ impl SessionState {
                         table.stored(partition.id, op);
                     }
                 }
-                return Ok(Ok(answer));
+                return Ok(Ok(reply));
             }
             Err(refusal) => refusal,
         };
@@ -404,13 +456,13 @@ impl SessionState {
     }
 }
 
-fn end_turn(turn: Option<UplinkTurn<'_>>, is_answered: bool) {
+fn end_turn(turn: Option<UplinkTurn<'_>>, has_reply: bool) {
     if let Some(turn) = turn {
-        turn.end(is_answered);
+        turn.end(has_reply);
     }
 }
 
-/// Whether a question names its partition. A key finds its owner even when the map here is old.
+/// Whether a query names its partition. A key finds its owner even when the map here is old.
 fn names_partition(read: &Read) -> bool {
     match read {
         Read::StatFs | Read::Quotas { .. } | Read::Owners { .. } | Read::LockWaits { .. } | Read::Close { .. } => true,
@@ -419,6 +471,6 @@ fn names_partition(read: &Read) -> bool {
     }
 }
 
-fn wrap<T>(reply: Reply<T>, answer: impl FnOnce(T) -> OpReply) -> Reply<OpReply> {
-    Reply { head: reply.head, result: reply.result.map(answer) }
+fn wrap<T>(reply: Reply<T>, response: impl FnOnce(T) -> OpReply) -> Reply<OpReply> {
+    Reply { head: reply.head, result: reply.result.map(response) }
 }

@@ -88,7 +88,7 @@ impl Cache {
             self.leaders.write().insert(id, addr.clone());
         }
     }
-    /// A partition's leader has answered that its level is this one or higher.
+    /// A partition's leader has reported that its level is this one or higher.
     pub fn note_level(&self, id: PartitionId, level: u32) {
         if self.levels.read().get(&id).is_none_or(|known| *known < level) {
             let mut levels = self.levels.write();
@@ -99,7 +99,11 @@ impl Cache {
     /// Feature level that the owner of a key surely has, 0 = not known.
     pub fn level(&self, key: RangeKey) -> u32 {
         let routes = self.routes();
-        routes.owner(key).and_then(|p| self.levels.read().get(&p.id).copied()).unwrap_or_default()
+        routes.owner(key).map_or(0, |p| self.level_of(p.id))
+    }
+    /// Feature level that a partition surely has, 0 = not known.
+    pub fn level_of(&self, id: PartitionId) -> u32 {
+        self.levels.read().get(&id).copied().unwrap_or_default()
     }
     /// Forgets the leader if it is still `addr`.
     pub fn drop_leader(&self, id: PartitionId, addr: &str) {

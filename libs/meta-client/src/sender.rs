@@ -43,6 +43,17 @@ impl SenderIdentity {
     pub fn observe(&self, seen: Hlc) {
         self.hlc.fetch_max(seen.0, Ordering::Relaxed);
     }
+    /// The highest timestamp that was seen or issued.
+    pub fn last(&self) -> Hlc {
+        Hlc(self.hlc.load(Ordering::Relaxed))
+    }
+    /// Issues a timestamp above all earlier ones, and not below this time.
+    pub fn advance(&self, time_ns: u64) -> Hlc {
+        let next = |last: u64| time_ns.max(last.saturating_add(1));
+        let (Ok(last) | Err(last)) =
+            self.hlc.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
+        Hlc(next(last))
+    }
     /// Envelope of a call that waits at most `wait`.
     pub fn envelope(&self, map_generation: u64, wait: Duration) -> Envelope {
         let who = self.who.read();
@@ -52,7 +63,7 @@ impl SenderIdentity {
             session: who.session,
             token: who.token,
             op: None,
-            hlc: Hlc(self.hlc.load(Ordering::Relaxed)),
+            hlc: self.last(),
             map_generation,
             feature_level: crate::FEATURE_LEVEL,
             credential: who.credential.clone(),

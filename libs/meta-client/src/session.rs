@@ -3,12 +3,11 @@
 
 use crate::{reopen::Opener, state::SessionState};
 use fusefs_types::{
-    FsError, SessionId,
-    cluster::{LeaseGrant, MasterCall, MasterReply, SessionGrant},
+    Cause, FsError, SessionId,
+    cluster::{LeaseGrant, MasterCall, MasterRefusal, MasterReply, SessionGrant},
     ops::Read,
-    problems::{EDGE_METANODE, Fault, MASTERS_AWAY},
+    problems::{EDGE_METANODE, Fault, MASTERS_UNREACHABLE},
 };
-use fusefs_wire::CA_FILE;
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -18,9 +17,9 @@ use tokio::time::Instant;
 /// Partitions that are asked whether the session lives when no master can be.
 const PROOFS: usize = 4;
 
-/// How often the renewing task looks whether faults of the mount ([`SessionState::problems`]) have begun or ended, and
-/// whether the leading master is lost. Then it renews the lease at once, so the masters hear of the faults. Code that
-/// notes a fault has nothing else to do. Clients look at different moments, and [`apart`] parts them afterwards.
+/// How often the renewing task checks whether faults of the mount ([`SessionState::problems`]) have begun or ended, and
+/// whether the leading master is lost. Then it renews the lease at once, so the masters learn of the faults. Code that
+/// notes a fault has nothing else to do. Clients check at different moments, and [`apart`] parts them afterwards.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// How long a renewal looks for a master that leads: longer than a usual election. Then partitions are asked for proof.
@@ -28,10 +27,13 @@ const ELECTION: Duration = Duration::from_secs(4);
 
 /// Key of the fault that the masters refuse this mount's credential.
 const REFUSED: &str = "masters-refuse";
-/// Keys of faults that are over as soon as the masters hear of them.
-const UNTOLD: [&str; 2] = [MASTERS_AWAY, REFUSED];
+/// What a suspended mount reports.
+const SUSPENSION: &str = "the access token of this mount was revoked; calls fail until its token file has a valid one, \
+                          and unsent data is kept";
+/// Keys of faults that are over as soon as the masters learn of them.
+const UNTOLD: [&str; 2] = [MASTERS_UNREACHABLE, REFUSED];
 
-/// Renews the lease until the session ends. `taken_over`: the masters have yet to hear that this process took the
+/// Renews the lease until the session ends. `taken_over`: the masters have yet to learn that this process took the
 /// session over.
 pub(crate) async fn keep(inner: Arc<SessionState>, lease_ms: u64, mut opener: Opener, taken_over: bool) {
     let (mut third, mut told, mut begin) = (third_of(lease_ms), Vec::new(), Instant::now());
@@ -45,27 +47,28 @@ pub(crate) async fn keep(inner: Arc<SessionState>, lease_ms: u64, mut opener: Op
         begin = Instant::now();
         let (asked, who, faults) = (inner.lease.now_ns(), inner.identity.who(), inner.faults_to_tell());
         let renewal = MasterCall::RenewSession(who.session, who.token, faults.clone());
-        let answer = match opener.open(third).await {
-            Some(answer) => answer,
-            None if inner.lease.masters_away() => inner.master.call_within(renewal, third).await,
+        let reply = match opener.open(third).await {
+            Some(reply) => reply,
+            None if inner.lease.masters_unreachable() => inner.master.call_within(renewal, third).await,
             // Partitions are asked as soon as it is known that no master can be.
             None => inner.master.call_briefly(renewal, third.min(ELECTION)).await,
         };
-        match answer {
+        let wants_token = matches!(&reply, Ok(MasterReply::Lease(lease)) if lease.wants_token);
+        match reply {
             Ok(MasterReply::Session(grant)) => {
                 inner.lease.extend(asked, grant.lease_ms);
                 inner.regranted(*grant);
             }
             Ok(MasterReply::Lease(lease)) => {
                 third = third_of(lease.ms);
-                inner.renewed(asked, lease);
+                inner.renewed(asked, lease).await;
                 told = faults;
             }
             Ok(_) => tracing::warn!("a master answered a renewal with something else"),
             Err(e) if matches!(e.error, FsError::Stale | FsError::Fenced | FsError::NotFound) => {
                 tracing::error!(session = %who.session, "the cluster ended the session: {}", e.message);
                 inner.lease.end();
-                inner.masters_answer();
+                inner.masters_replied();
                 return;
             }
             Err(e) if opener.turn(&inner, &e) => {
@@ -73,12 +76,8 @@ pub(crate) async fn keep(inner: Arc<SessionState>, lease_ms: u64, mut opener: Op
                 continue;
             }
             Err(e) => {
-                if !inner.lease.masters_away() {
-                    tracing::warn!("the masters are unreachable; the mount continues with metanodes: {}", e.message);
-                }
                 let refused = e.error == FsError::Unauthenticated;
-                let is_named = refused || e.message.contains(CA_FILE);
-                inner.without_masters(third, is_named.then_some(&e.message)).await;
+                inner.not_renewed(third, &e).await;
                 // Again at once: operations that wait for a lease wait for that. But a refusal may take no time at all.
                 tokio::time::sleep_until(begin + opener.pause(&inner, refused, third / 4)).await;
                 inner.lease.poke();
@@ -86,10 +85,18 @@ pub(crate) async fn keep(inner: Arc<SessionState>, lease_ms: u64, mut opener: Op
             }
         }
         opener.done();
-        let together = lost || inner.lease.masters_away();
+        let together = lost || inner.lease.masters_unreachable();
         next = if together { apart(third, inner.identity.who().session) } else { third };
-        inner.masters_answer();
+        inner.masters_replied();
+        if opener.has_token_to_present(wants_token) {
+            opener.begin(&inner);
+            next = Duration::ZERO;
+        }
     }
+}
+
+fn is_of_tls(refusal: &MasterRefusal) -> bool {
+    refusal.cause.is_some_and(Cause::is_tls)
 }
 
 /// A lease is renewed after a third of it.
@@ -134,37 +141,63 @@ impl SessionState {
         }
     }
 
-    /// What the masters hear with a renewal.
+    /// The faults that a renewal reports to the masters.
     fn faults_to_tell(&self) -> Vec<Fault> {
         self.problems.list().into_iter().filter(|f| !UNTOLD.contains(&&*f.key)).collect()
     }
 
-    /// No master answers, or this mount's credential or CA is `refused`: partitions are asked for proof, and the mount
-    /// has a fault until a master answers.
-    async fn without_masters(&self, third: Duration, refused: Option<&str>) {
-        self.lease.away.store(true, Ordering::Relaxed);
-        self.note_away(refused);
-        self.prove(third).await;
-        self.note_away(refused);
+    /// Neither the session's secret nor the mount's credential has got a lease from the masters.
+    async fn not_renewed(&self, third: Duration, why: &MasterRefusal) {
+        let refused = why.error == FsError::Unauthenticated;
+        if refused && self.is_suspended_at_masters(third).await {
+            if !self.lease.is_suspended() {
+                tracing::error!("{SUSPENSION}");
+            }
+            self.lease.away.store(true, Ordering::Relaxed);
+            self.lease.set_suspended(true);
+            self.problems.clear(MASTERS_UNREACHABLE, "");
+            self.problems.note(REFUSED, "", Some(SUSPENSION.to_owned()));
+            return;
+        }
+        if !self.lease.masters_unreachable() {
+            tracing::warn!("the masters are unreachable; the mount continues with metanodes: {}", why.message);
+        }
+        self.without_masters(third, (refused || is_of_tls(why)).then_some(why)).await;
     }
 
-    fn note_away(&self, refused: Option<&str>) {
+    /// A renewal is refused alike after a revocation and after a rotation of the cluster token, but the map is not.
+    async fn is_suspended_at_masters(&self, limit: Duration) -> bool {
+        let map = self.master.call_briefly(MasterCall::GetMap(self.grant.volume.id), limit).await;
+        map.is_err_and(|refusal| refusal.error == FsError::AccessDenied)
+    }
+
+    /// No master responds, or this mount's credential or CA is `refused`: partitions are asked for proof, and the mount
+    /// has a fault until a master responds.
+    async fn without_masters(&self, third: Duration, refused: Option<&MasterRefusal>) {
+        self.lease.away.store(true, Ordering::Relaxed);
+        self.note_masters_unreachable(refused);
+        self.prove(third).await;
+        self.note_masters_unreachable(refused);
+    }
+
+    fn note_masters_unreachable(&self, refused: Option<&MasterRefusal>) {
         let follows = match self.lease.valid() {
             true => "the mount continues with its metanodes",
             false => "no metanode says that this mount's session lives, so applications wait",
         };
-        let (tls, refused) =
-            (refused.filter(|why| why.contains(CA_FILE)), refused.filter(|why| !why.contains(CA_FILE)));
+        let tls = refused.filter(|why| is_of_tls(why)).map(|why| &why.message);
+        let refused = refused.filter(|why| !is_of_tls(why)).map(|why| &why.message);
         let away = match tls {
             Some(why) => format!("{why}; {follows}"),
             None => format!("no master answers; {follows}. Start the masters, or check the network to them"),
         };
         let other = |why| format!("the masters refuse the token file of the mount; {follows}: {why}");
-        self.problems.note(MASTERS_AWAY, "", refused.is_none().then_some(away));
+        self.problems.note(MASTERS_UNREACHABLE, "", refused.is_none().then_some(away));
         self.problems.note(REFUSED, "", refused.map(other));
     }
 
-    fn masters_answer(&self) {
+    fn masters_replied(&self) {
+        self.lease.set_suspended(false);
         if self.lease.away.swap(false, Ordering::Relaxed) {
             UNTOLD.into_iter().for_each(|key| self.problems.clear(key, ""));
             tracing::info!("the masters answer again");
@@ -172,25 +205,26 @@ impl SessionState {
     }
 
     /// A master has renewed the lease that was asked for at `asked_ns`.
-    fn renewed(&self, asked_ns: u64, lease: LeaseGrant) {
+    async fn renewed(&self, asked_ns: u64, lease: LeaseGrant) {
         self.lease.extend(asked_ns, lease.ms);
         self.newer_map(lease.map_generation);
         if let Some(space) = lease.space {
             *self.space.lock() = space;
         }
         self.take_secret(lease.secret);
+        self.follow_store(lease.upload_tag, lease.wants_store_access).await;
     }
 
     /// A master has granted the session anew.
     fn regranted(&self, grant: SessionGrant) {
         *self.space.lock() = grant.volume.space();
         self.put_map(grant.map);
-        self.take_keys(grant.credentials);
+        self.take_store(grant.store, grant.credentials);
         self.take_secret(grant.secret);
     }
 
-    /// Without masters, partitions that know the session say that it lives; what they answer extends the lease. Some
-    /// are asked at a time, until one has said so.
+    /// Without masters, partitions that know the session confirm that it lives, and their replies extend the lease.
+    /// Several are queried at a time, until one has confirmed it.
     async fn prove(&self, limit: Duration) {
         let (begin, routes) = (self.lease.now_ns(), self.cache.routes());
         for some in routes.map.partitions.chunks(PROOFS) {

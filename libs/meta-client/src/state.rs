@@ -7,7 +7,7 @@ use crate::{
 use fusefs_types::{
     Attr, Ino, Rng,
     attr::inode_flags::DELEGATED_ELSEWHERE,
-    cluster::{MasterCall, MasterReply, SessionGrant, StoreCredentials, VolumeMap, VolumeSpace},
+    cluster::{MasterCall, MasterReply, SessionGrant, StoreCredentials, StoreRecord, VolumeMap, VolumeSpace},
     ids::{MountId, OpId, Origin, PartitionId},
     ops::ReadReply,
     problems::Problems,
@@ -32,6 +32,7 @@ pub(crate) struct SessionState {
     pub transport: Arc<dyn Transport>,
     pub rng: Arc<dyn Rng>,
     pub identity: Arc<SenderIdentity>,
+    pub clock: Arc<crate::ClusterClock>,
     pub master: MasterClient,
     pub cache: Cache,
     pub lease: Lease,
@@ -41,7 +42,7 @@ pub(crate) struct SessionState {
     pub uplink: Uplink,
     /// Operations that wait for long.
     pub waits: Waits,
-    /// What the mount waits for, and which servers it cannot reach. The masters hear of it with each renewal of the
+    /// What the mount waits for, and which servers it cannot reach. The masters receive it with each renewal of the
     /// lease. The renewing task looks here every second, and renews at once when a fault has begun or ended.
     pub problems: Problems,
     /// Generation of the map, for tasks that wait for a newer one.
@@ -52,9 +53,13 @@ pub(crate) struct SessionState {
     pub grant: SessionGrant,
     /// Keys of the volume's object store.
     pub store_keys: Mutex<StoreCredentials>,
-    /// Tells when the session's secret or the store's keys have changed.
+    /// Record of the volume's object store.
+    pub store: Mutex<StoreRecord>,
+    /// Its tag as the masters said last. It is newer than the record until that is fetched.
+    pub upload_tag: Mutex<String>,
+    /// Tells when the session's secret, or the store's keys or address have changed.
     pub secrets: watch::Sender<()>,
-    /// The volume's space as last heard.
+    /// The volume's space as last reported.
     pub space: Mutex<VolumeSpace>,
     /// What each partition said last when all were asked for their use.
     pub counted: Mutex<BTreeMap<(PartitionId, Limited), ReadReply>>,
@@ -68,7 +73,7 @@ pub(crate) struct SessionState {
     pub acks: Mutex<Acks>,
     /// Number of the last call that opened or closed files.
     pub order: AtomicU64,
-    /// Closes are to be told at once.
+    /// Closes are to be reported at once.
     pub tell_now: Notify,
     /// One task at a time gets a newer map.
     pub refreshing: tokio::sync::Mutex<()>,
@@ -122,7 +127,7 @@ impl SessionState {
         }
     }
 
-    /// Gets a newer map than `had`, unless another task just did. True when a master answered, or the map is newer.
+    /// Gets a newer map than `had`, unless another task just did. True when a master replied, or the map is newer.
     pub async fn refresh(&self, had: u64) -> bool {
         let _one = self.refreshing.lock().await;
         if self.cache.generation() > had {

@@ -2,14 +2,14 @@
 
 use crate::transport::{CallError, EventStream, MapStream, Transport};
 use async_trait::async_trait;
-use fusefs_proto::convert::{answered, master, node, ops, stream, txn};
+use fusefs_proto::convert::{master, node, ops, stream, txn, write_behind};
 use fusefs_types::{
     FsError, Ino, PartitionId, VolumeId,
-    answered::{AnsweredBatch, BatchAnswer},
     cluster::{MasterCall, MasterRefusal, MasterReply, NodeCall, NodeReply},
     limits,
     ops::{Envelope, Read, ReadReply, Reply, ReplyHead, Write, WriteReply},
     txn::{PartReply, TxnMessage},
+    write_behind::{WriteBehindBatch, WriteBehindReply},
 };
 use futures::StreamExt;
 use prost::Message;
@@ -19,17 +19,17 @@ use std::sync::Arc;
 /// encoded once for that.
 pub struct Strict<T: ?Sized>(pub Arc<T>);
 
-/// What gRPC answers to a message above its limit.
+/// Fails as gRPC does for a message above its limit.
 fn fits(message: &impl Message) -> Result<(), CallError> {
     let bytes = message.encoded_len();
     if bytes <= limits::GRPC_MESSAGE_BYTES_MAX {
         return Ok(());
     }
     let reason = format!("a message of {bytes} bytes is above the limit of {}", limits::GRPC_MESSAGE_BYTES_MAX);
-    Err(CallError { error: FsError::TooBig, unsent: false, reason })
+    Err(CallError { error: FsError::TooBig, unsent: false, reason, cause: None })
 }
 
-/// The answer of a question, if it would pass the network.
+/// The reply to a query, if it would pass the network.
 ///
 /// # Errors
 /// TooBig above the limit.
@@ -59,17 +59,17 @@ impl<T: Transport + ?Sized> Transport for Strict<T> {
         fits(&ops::read_response(&reply)).map(|()| reply)
     }
 
-    async fn answered(
+    async fn write_behind(
         &self,
         addr: &str,
         envelope: Envelope,
         partition: PartitionId,
-        batch: &AnsweredBatch,
+        batch: &WriteBehindBatch,
         opened: &[Ino],
-    ) -> Result<Reply<BatchAnswer>, CallError> {
-        fits(&answered::request(&envelope, partition, batch, opened))?;
-        let reply = self.0.answered(addr, envelope, partition, batch, opened).await?;
-        fits(&answered::response(&reply)).map(|()| reply)
+    ) -> Result<Reply<WriteBehindReply>, CallError> {
+        fits(&write_behind::request(&envelope, partition, batch, opened))?;
+        let reply = self.0.write_behind(addr, envelope, partition, batch, opened).await?;
+        fits(&write_behind::response(&reply)).map(|()| reply)
     }
 
     async fn node(&self, addr: &str, envelope: Envelope, call: &NodeCall) -> Result<Reply<NodeReply>, CallError> {

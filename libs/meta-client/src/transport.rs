@@ -3,16 +3,16 @@
 use async_trait::async_trait;
 use fusefs_types::{
     FsError, Ino, PartitionId, VolumeId,
-    answered::{AnsweredBatch, BatchAnswer},
     cluster::{MasterCall, MasterRefusal, MasterReply, NodeCall, NodeReply, VolumeMap},
     ops::{Envelope, Read, ReadReply, Reply, Write, WriteReply},
     stream::{ClientEvent, ServerEvent},
     txn::{PartReply, TxnMessage},
+    write_behind::{WriteBehindBatch, WriteBehindReply},
 };
 use futures::stream::BoxStream;
 use tokio::sync::mpsc;
 
-/// A call that brought no answer.
+/// A call that got no reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallError {
     /// Unavailable = try elsewhere or again, Overloaded = the same server after a pause. The outcome is unknown then.
@@ -20,18 +20,20 @@ pub struct CallError {
     pub error: FsError,
     /// The request certainly did not reach a server (no connection).
     pub unsent: bool,
-    /// For people.
+    /// Human-readable text.
     pub reason: String,
+    /// For code.
+    pub cause: Option<fusefs_types::Cause>,
 }
 
 impl CallError {
-    /// No answer; the request may have been executed.
+    /// No reply; the request may have been executed.
     pub fn lost(reason: impl Into<String>) -> CallError {
-        CallError { error: FsError::Unavailable, unsent: false, reason: reason.into() }
+        CallError { error: FsError::Unavailable, unsent: false, reason: reason.into(), cause: None }
     }
     /// The server was not reached.
     pub fn unsent(reason: impl Into<String>) -> CallError {
-        CallError { error: FsError::Unavailable, unsent: true, reason: reason.into() }
+        CallError { error: FsError::Unavailable, unsent: true, reason: reason.into(), cause: None }
     }
 }
 
@@ -63,7 +65,7 @@ pub struct EventStream {
 pub trait Transport: Send + Sync + 'static {
     /// A client's mutation.
     async fn write(&self, addr: &str, envelope: Envelope, write: &Write) -> Result<Reply<WriteReply>, CallError>;
-    /// A linearizable question. `partition` 0 = the owner of the question's key (StatFs needs one).
+    /// A linearizable query. `partition` 0 = the owner of the query's key (StatFs needs one).
     async fn read(
         &self,
         addr: &str,
@@ -71,17 +73,17 @@ pub trait Transport: Send + Sync + 'static {
         partition: PartitionId,
         read: &Read,
     ) -> Result<Reply<ReadReply>, CallError>;
-    /// Operations that a client has answered by itself, for this partition. `opened`: files that its session has opened
+    /// A client's write-behind operations for this partition. `opened`: files that its session has opened
     /// since the last ones, in the order that the envelope has.
-    async fn answered(
+    async fn write_behind(
         &self,
         addr: &str,
         envelope: Envelope,
         partition: PartitionId,
-        batch: &AnsweredBatch,
+        batch: &WriteBehindBatch,
         opened: &[Ino],
-    ) -> Result<Reply<BatchAnswer>, CallError>;
-    /// The master's order to a metanode.
+    ) -> Result<Reply<WriteBehindReply>, CallError>;
+    /// The master's command to a metanode.
     async fn node(&self, addr: &str, envelope: Envelope, call: &NodeCall) -> Result<Reply<NodeReply>, CallError>;
     /// A transaction step between metanodes.
     async fn peer(&self, addr: &str, envelope: Envelope, message: &TxnMessage) -> Result<Reply<PartReply>, CallError>;
@@ -101,7 +103,7 @@ pub trait Transport: Send + Sync + 'static {
     ) -> Result<Result<MasterReply, MasterRefusal>, CallError> {
         Err(CallError::unsent("this transport knows no way through metanodes"))
     }
-    /// The present addresses of the masters, as a master has told last; empty = none has.
+    /// The present addresses of the masters, as a master has reported them last; empty = none has.
     fn masters(&self) -> Vec<String> {
         Vec::new()
     }

@@ -39,7 +39,7 @@ struct UplinkFlow {
     in_lanes: usize,
     /// Permits of `room`, free or held.
     issued: usize,
-    /// Bytes of all answered requests.
+    /// Bytes of all requests that got a reply.
     arrived: u64,
     /// When the last turn ended.
     used: Instant,
@@ -99,9 +99,9 @@ impl Uplink {
 
 impl UplinkTurn<'_> {
     /// The attempt is over. What has arrived meanwhile tells the rate of the link.
-    pub fn end(self, is_answered: bool) {
+    pub fn end(self, has_reply: bool) {
         let (mut flow, took) = (self.link.flow.lock(), self.begun.elapsed());
-        if is_answered {
+        if has_reply {
             flow.arrived += self.bytes as u64;
         }
         let carried = (flow.arrived - self.arrived_before) as f64 * TARGET.div_duration_f64(took).min(GAIN);
@@ -150,11 +150,11 @@ mod tests {
                 let turn = futures::future::OptionFuture::from(turn).await;
                 sent.set(sent.get() + 1.0);
                 free.set(free.get().max(Instant::now()) + Duration::from_micros(FILE as u64 * 8 / mbit));
-                let is_answered = timeout(ATTEMPT, sleep_until(free.get() + ROUND_TRIP)).await.is_ok();
+                let has_reply = timeout(ATTEMPT, sleep_until(free.get() + ROUND_TRIP)).await.is_ok();
                 if let Some(turn) = turn {
-                    turn.end(is_answered);
+                    turn.end(has_reply);
                 }
-                left -= u64::from(is_answered);
+                left -= u64::from(has_reply);
             }
         };
         timeout(Duration::from_secs(1000), join_all((0..threads).map(thread))).await.ok()?;

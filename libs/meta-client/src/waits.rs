@@ -18,7 +18,7 @@ const KEY: &str = fusefs_types::problems::OPERATIONS_WAIT;
 pub(crate) struct Why {
     /// What is missing.
     pub what: &'static str,
-    /// What people can do.
+    /// What users can do.
     pub remedy: &'static str,
 }
 

@@ -167,7 +167,7 @@ impl Driver {
     /// Frees all orphans, as a leader does when no session has them open.
     fn free_orphans(&mut self) {
         loop {
-            let inos: Vec<_> = self.p.nameless(Ino(0), ORPHAN_BATCH).0.iter().map(|orphan| orphan.ino).collect();
+            let inos: Vec<_> = self.p.list_orphans(Ino(0), ORPHAN_BATCH).0.iter().map(|orphan| orphan.ino).collect();
             let mut idle = inos.is_empty();
             self.apply(Body::Internal(Internal::FreeUnheld { inos, term: 1 }));
             for work in self.p.gc_work() {
@@ -176,11 +176,9 @@ impl Driver {
                     Work::DeleteObjects(dead) => {
                         Internal::ObjectsDeleted { objects: dead.into_iter().map(|(id, _)| id).collect() }
                     }
-                    Work::SendTxn(_)
-                    | Work::CheckAncestry { .. }
-                    | Work::Sort
-                    | Work::Enlist(_)
-                    | Work::CallBack(_) => continue,
+                    Work::SendTxn(_) | Work::CheckAncestry { .. } | Work::Sort | Work::Enlist(_) | Work::Recall(_) => {
+                        continue;
+                    }
                 };
                 idle = false;
                 self.apply(Body::Internal(internal));

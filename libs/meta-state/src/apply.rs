@@ -1,24 +1,18 @@
 //! Commands: the only way a partition changes. Deterministic, synchronous, total.
 
 use crate::{
+    Behaviour,
     command::{Applied, CommandOutcome, Cx, InternalReply, LogPos},
     delegate, fsck, gc, ops,
     partition::Partition,
-    record::{quota::QUOTA_LEVEL, wire::fingerprint},
+    record::wire::fingerprint,
     session, txn,
 };
 use fusefs_types::{
     FsError, FsResult, Hlc, Ino, RootDir, SessionId, Token,
-    check::Mend,
     command::{Body, Command},
     envelope::Caller,
-    external::IMPORT_LEVEL,
-    ops::{
-        ACL_LEVEL, DELEGATION_LEVEL, EVICTION_LEVEL, EXCHANGE_LEVEL, FEATURE_LEVEL, GROWTH_LEVEL, NewNode, Write,
-        WriteReply,
-    },
-    quota::{OWNER_QUOTA_LEVEL, QuotaStep},
-    trash::TRASH_LEVEL,
+    ops::{FEATURE_LEVEL, FLOOR_LEVEL, Write, WriteReply},
     txn::{Internal, TxnPart, TxnStep},
 };
 
@@ -31,43 +25,18 @@ pub fn level_of(body: &Body) -> u32 {
     match body {
         Body::Client(_, write) => write.level(),
         Body::Internal(internal) => level_of_internal(internal),
-        Body::Answered(_) => DELEGATION_LEVEL,
+        Body::WriteBehind(_) => FLOOR_LEVEL,
     }
 }
 
-/// The same for a client's mutation: [`Write::level`].
-pub fn level_of_write(write: &Write) -> u32 {
-    write.level()
-}
-
-// A wildcard would give a new command the first level, and older replicas would stop at it during an upgrade.
+// A wildcard would give a new command the floor, and older replicas would stop at it during an upgrade.
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 fn level_of_internal(internal: &Internal) -> u32 {
     match internal {
-        Internal::CopiesEnded { .. } => IMPORT_LEVEL,
-        Internal::Revoke { .. } => DELEGATION_LEVEL,
-        Internal::Quota(step) => match step {
-            QuotaStep::Owner { .. } => OWNER_QUOTA_LEVEL,
-            QuotaStep::Limit { .. } | QuotaStep::Top { .. } | QuotaStep::Unsort { .. } | QuotaStep::Sort { .. } => {
-                QUOTA_LEVEL
-            }
-        },
-        Internal::SetTrash { .. } | Internal::AgeTrash { .. } | Internal::ShrinkTrash { .. } => TRASH_LEVEL,
-        Internal::BeginPack | Internal::Pack { .. } => 4,
-        Internal::Mend(Mend::FenceNames { .. }) => 3,
-        Internal::Mend(Mend::DropName { .. } | Mend::SetLinks { .. } | Mend::AddName { .. }) => 2,
         Internal::Txn(message) => match &message.step {
-            TxnStep::Enlist(..) => QUOTA_LEVEL,
-            // An earlier version would pass over the number, and decide something else.
-            TxnStep::Prepare(part) | TxnStep::Execute(part) if message.project != 0 => {
-                QUOTA_LEVEL.max(level_of_part(part))
-            }
             TxnStep::Prepare(part) | TxnStep::Execute(part) | TxnStep::Commit(part) => level_of_part(part),
-            TxnStep::Abort(_) => 1,
+            TxnStep::Enlist(..) | TxnStep::Abort(_) => FLOOR_LEVEL,
         },
-        Internal::TxnBegin { write: write @ Write::Create(x), .. } if x.node != NewNode::Directory => {
-            GROWTH_LEVEL.max(write.level())
-        }
         Internal::TxnBegin { write, .. } => write.level(),
         Internal::TermStart
         | Internal::GiveRoot(_)
@@ -88,18 +57,22 @@ fn level_of_internal(internal: &Internal) -> u32 {
         | Internal::GrantRange { .. }
         | Internal::Credit { .. }
         | Internal::SetLevel { .. }
-        | Internal::Digest { .. } => 1,
+        | Internal::CopiesEnded { .. }
+        | Internal::Revoke { .. }
+        | Internal::Quota(_)
+        | Internal::SetTrash { .. }
+        | Internal::AgeTrash { .. }
+        | Internal::ShrinkTrash { .. }
+        | Internal::BeginPack
+        | Internal::Pack { .. }
+        | Internal::Mend(_)
+        | Internal::Digest { .. } => FLOOR_LEVEL,
     }
 }
 
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 fn level_of_part(part: &TxnPart) -> u32 {
     match part {
-        TxnPart::MakeFile { node: NewNode::External(_), .. } | TxnPart::Supersede { .. } => IMPORT_LEVEL,
-        TxnPart::MakeFile { .. } => GROWTH_LEVEL,
-        TxnPart::Discard { .. } | TxnPart::Recall { .. } => TRASH_LEVEL,
-        TxnPart::Exchange { .. } | TxnPart::Whiteout { .. } => EXCHANGE_LEVEL,
-        TxnPart::MakeDirectory { default_acl, .. } if !default_acl.is_empty() => ACL_LEVEL,
         TxnPart::Topology
         | TxnPart::Remove { .. }
         | TxnPart::Insert { .. }
@@ -107,7 +80,13 @@ fn level_of_part(part: &TxnPart) -> u32 {
         | TxnPart::AddLink { .. }
         | TxnPart::DropLink { .. }
         | TxnPart::RemoveDirectory { .. }
-        | TxnPart::Moved { .. } => 1,
+        | TxnPart::MakeFile { .. }
+        | TxnPart::Supersede { .. }
+        | TxnPart::Discard { .. }
+        | TxnPart::Untrash { .. }
+        | TxnPart::Exchange { .. }
+        | TxnPart::Whiteout { .. }
+        | TxnPart::Moved { .. } => FLOOR_LEVEL,
     }
 }
 
@@ -132,14 +111,14 @@ impl Partition {
         let outcome = match &command.body {
             Body::Client(caller, write) => CommandOutcome::Client(self.client(&mut cx, caller, write)),
             Body::Internal(internal) => CommandOutcome::Internal(self.internal(&mut cx, internal)),
-            Body::Answered(batch) => CommandOutcome::Answered(self.answered(&mut cx, batch)),
+            Body::WriteBehind(batch) => CommandOutcome::WriteBehind(self.write_behind(&mut cx, batch)),
         };
         debug_assert!(self.partial || self.acting == 0, "the next command would count as the delegate's");
         self.settle(&mut cx);
         self.largest = self.largest.max(crate::store::touched() - before);
         let (unlocked, advanced) = (cx.unlocked.into_iter().collect(), std::mem::take(&mut self.advanced));
         let changed = self.take_changes(&command.body);
-        // Each answered operation of a batch had one of its own.
+        // Each write-behind operation of a batch had its own stamp.
         Applied { stamp: self.meta.last, outcome, blobs: cx.blobs, freed: cx.freed, unlocked, advanced, changed }
     }
     /// The root is born with the first command: a partition has no clock of its own.
@@ -197,12 +176,12 @@ impl Partition {
             Internal::GiveRoot(to) => self.give_root(cx, *to)?,
             Internal::Mend(mend) => fsck::mend(self, cx, mend)?,
             Internal::Quota(step) => ops::quota::apply(self, cx, step)?,
-            Internal::Revoke { delegation, term } => delegate::revoke(self, cx, *delegation, *term)?,
+            Internal::Revoke { delegation, term } => self.revoke(cx, *delegation, *term),
             // No more than this: a member of an earlier version executes this command, too, and stops at the next one.
             Internal::SetLevel { level } => self.meta.level = self.meta.level.max(*level),
             Internal::Digest { .. } => return Ok(InternalReply::Digest(self.digest())),
             Internal::EndSession { session, revoked } => self.end_session(cx, *session, *revoked)?,
-            Internal::Fence { session, token: Token::FINAL } if self.level() >= EVICTION_LEVEL => {
+            Internal::Fence { session, token: Token::FINAL } if self.has(Behaviour::FinalFences) => {
                 self.shut_out(cx, *session)?
             }
             Internal::Attach { .. } | Internal::Fence { .. } | Internal::Acknowledge { .. } => {

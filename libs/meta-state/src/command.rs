@@ -4,13 +4,13 @@ use crate::record::BlobKey;
 use bytes::Bytes;
 use fusefs_types::{
     FsResult, Hlc, Ino, ObjectId,
-    answered::BatchAnswer,
     envelope::Caller,
     external::ExternalId,
     limits,
     ops::WriteReply,
     read_lease::InodeChange,
     txn::{PartReply, TxnId},
+    write_behind::WriteBehindReply,
 };
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ pub struct LogPos {
     pub n: u32,
 }
 
-/// Bytes that the metanode writes into the partition's blob file, under their name, before it answers.
+/// Bytes that the metanode writes into the partition's blob file, under their name, before it replies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlobPut {
     /// Name: (log index, n), as in `Source::Inline`.
@@ -75,7 +75,7 @@ pub struct BlobRef {
     pub len: u32,
 }
 
-/// Answer of an internal command.
+/// Reply to an internal command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InternalReply {
     /// Done (or was already).
@@ -83,12 +83,12 @@ pub enum InternalReply {
     /// TxnBegin: the transaction runs, perhaps since an earlier TxnBegin. The command that finishes it has its reply.
     Begun(TxnId),
     /// The client's reply: from a TxnBegin that needs no more steps, or from the command that finished the transaction.
-    Answer {
+    Reply {
         /// The transaction that ended; None if the reply was stored before, or the operation needed none.
         op: Option<TxnId>,
         result: FsResult<WriteReply>,
     },
-    /// Participant's answer.
+    /// Participant's reply.
     Part(PartReply),
     /// Digest at this index.
     Digest(u128),
@@ -103,8 +103,8 @@ pub enum CommandOutcome {
     Client(FsResult<WriteReply>),
     /// An internal command.
     Internal(FsResult<InternalReply>),
-    /// Operations that a client has answered by itself.
-    Answered(FsResult<BatchAnswer>),
+    /// Write-behind operations, which a client has acknowledged locally.
+    WriteBehind(FsResult<WriteBehindReply>),
     /// The command needs a newer binary: this replica must stop, nothing was changed (PROTOCOL 4).
     UpgradeNeeded,
 }
@@ -131,11 +131,10 @@ pub struct Applied {
 /// Context of one command while it executes.
 #[derive(Clone, Debug)]
 pub struct Cx {
-    /// The time that is shown: ctime, version. For an operation that a client has answered by itself it is that of its
-    /// answer.
+    /// The time that is shown: ctime, version. For a write-behind operation it is the time of the client's local reply.
     pub stamp: Hlc,
-    /// Place in the history of the partition: it grows with each operation, and records say with it what was before
-    /// what. Equal to `stamp`, but for operations that a client has answered by itself.
+    /// Position in the history of the partition. It grows with each operation, and records use it to say what came
+    /// before what. It equals `stamp`, except for write-behind operations.
     pub now: Hlc,
     /// Position.
     pub at: LogPos,
@@ -177,8 +176,8 @@ impl Cx {
             stages: false,
         }
     }
-    /// Stamp for an inode whose last one is `change`. A client that answers by itself may not know that others have
-    /// changed the inode since: versions never go back. Equal to `stamp` for all other commands.
+    /// Stamp for an inode whose last one is `change`. Versions never go back, although the client of a write-behind
+    /// operation may not know that others have changed the inode since. It equals `stamp` for all other commands.
     pub(crate) fn stamp_after(&self, change: Hlc) -> Hlc {
         if change < self.stamp { self.stamp } else { self.now }
     }

@@ -1,12 +1,11 @@
-//! Delegations (`docs/design/delegations.md`): a session changes the names in some directories alone, and its
-//! client answers that by itself. `crate::answered` hears of it later.
+//! Delegations (`docs/design/delegations.md`): one session alone changes the names in some directories, and its client
+//! acknowledges these changes locally. `crate::write_behind` receives them later.
 //!
 //! - A directory has the number of its delegation. When that ends, its directories are free at once: the number names a
 //!   record that is over, or none.
 //! - While it lives, no other command changes such a directory, not even one of the same session, and no other session
-//!   hears of the names in it: Conflict, and the leader calls the directory back.
-//! - A dead number stays in a directory until another command changes that. So late operations that cannot be merged
-//!   (`crate::merge`) still count where nothing has changed since.
+//!   reads the names in it. They get Conflict, and the leader recalls the directory.
+//! - A dead number stays in a directory until another command changes that, which late operations in old logs rely on.
 
 use crate::{
     Cx, Partition, locks,
@@ -16,15 +15,12 @@ use crate::{
 use fusefs_types::{
     FsError, FsResult, Ino, Name, SessionId,
     acl::AclKind,
-    answered::DelegationEnd,
     check::Mend,
     envelope::Caller,
     limits::{DELEGATE_EMPTY_MAX, DELEGATED_INOS},
-    ops::{
-        DELEGATE_EMPTY_LEVEL, DELEGATION_LEVEL, Delegate, DelegateEmpty, Delegated, MERGE_LEVEL, Read, Write,
-        WriteReply,
-    },
+    ops::{Delegate, DelegateEmpty, Delegated, Read, Write, WriteReply},
     txn::TxnPart,
+    write_behind::DelegationEnd,
 };
 
 /// What may have to wait for delegated directories.
@@ -32,7 +28,7 @@ use fusefs_types::{
 pub enum Asked<'a> {
     /// A client's mutation.
     Write(&'a Write),
-    /// A client's question.
+    /// A client's query.
     Read(&'a Read),
     /// A part of a transaction.
     Part(&'a TxnPart),
@@ -44,7 +40,7 @@ pub enum Asked<'a> {
 
 /// A delegated directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lent {
+pub struct DelegatedDir {
     /// Directory.
     pub dir: Ino,
     /// Number of the delegation.
@@ -53,22 +49,19 @@ pub struct Lent {
     pub session: SessionId,
 }
 
-/// Gives a directory to the session that asks: it joins the session's delegation, or a new one begins.
+/// Delegates a directory to the requesting session: it joins the session's delegation, or a new one begins.
 ///
-/// Errors: NotSupported (below the feature level, or a directory for which no client can answer now, because a
-/// transaction works in it or a quota has to sort its entries), WrongRange, NotFound, NotDirectory; Conflict (another
-/// session has it); NoSpace (too few inode numbers); DelegationLost (the delegation that the client knows has ended:
-/// what it has answered under that comes first).
+/// Errors: NotSupported (the directory cannot be delegated now, because a transaction works in it or a quota has to
+/// sort its entries), WrongRange, NotFound, NotDirectory; Conflict (another session has it); NoSpace (too few inode
+/// numbers); DelegationLost (the delegation that the client knows has ended, and the write-behind operations under it
+/// come first).
 pub(crate) fn give(p: &mut Partition, cx: &mut Cx, x: &Delegate) -> FsResult<WriteReply> {
-    if p.level() < DELEGATION_LEVEL {
-        return Err(FsError::NotSupported);
-    }
     let caller = cx.caller.clone().ok_or(FsError::Invalid)?;
     let dir = free_dir(p, caller.session, x.dir)?;
     let newest = session::live(p, caller.session)?.delegation;
     let living = p.t.delegations.get(&newest).filter(|d| d.over.is_none());
-    // Of one process two first questions can be on their way. Both get the same delegation: the process may have
-    // answered something under it before the second one arrives.
+    // Two first requests of one process can be in flight. Both get the same delegation, because the process may have
+    // acknowledged an operation under it before the second request arrives.
     let joins = |d: &Delegation| x.known == newest || (x.known == 0 && d.token == caller.token);
     let (number, given) = match living {
         Some(d) if joins(&d) => (newest, d),
@@ -80,18 +73,15 @@ pub(crate) fn give(p: &mut Partition, cx: &mut Cx, x: &Delegate) -> FsResult<Wri
 
 /// Gives those of some directories to the session's delegation that are empty and free. The others stay as they are.
 ///
-/// Errors: NotSupported (below the feature level), Invalid (too many), DelegationLost (that delegation has ended).
+/// Errors: Invalid (too many), DelegationLost (that delegation has ended).
 pub(crate) fn give_empty(p: &mut Partition, cx: &Cx, x: &DelegateEmpty) -> FsResult<WriteReply> {
-    if p.level() < DELEGATE_EMPTY_LEVEL {
-        return Err(FsError::NotSupported);
-    }
     let caller = cx.caller.as_ref().filter(|_| x.dirs.len() <= DELEGATE_EMPTY_MAX).ok_or(FsError::Invalid)?;
     let newest = session::live(p, caller.session)?.delegation;
     let living = p.t.delegations.get(&newest).filter(|d| d.over.is_none() && x.known == newest);
     let given = Delegation { numbers: Vec::new(), ..living.ok_or(FsError::DelegationLost)? };
     let mut all = Vec::new();
     for ino in &x.dirs {
-        // A revoked delegate may have answered changes there, which count while no other session changes it.
+        // A revoked delegate may have acknowledged changes there, which count while no other session changes it.
         let end_of = |dir: &Inode| p.t.delegations.get(&dir.delegation).and_then(|d| d.over);
         if let Ok(dir) = free_dir(p, caller.session, *ino)
             && end_of(&dir) != Some(DelegationEnd::Revoked)
@@ -111,16 +101,16 @@ fn join(p: &mut Partition, (ino, mut dir): (Ino, Inode), number: u64, given: Del
         dir.trunc_seq += 1; // lists of names that other clients keep are not complete any more
         p.put_inode(ino, &dir);
     }
-    answer(ino, &dir, given)
+    reply(ino, &dir, given)
 }
 
-fn answer(ino: Ino, dir: &Inode, given: Delegation) -> Delegated {
-    let Delegation { mark, level, numbers, .. } = given;
-    Delegated { attr: dir.attr(ino), depth: dir.depth, delegation: dir.delegation, mark, level, numbers }
+fn reply(ino: Ino, dir: &Inode, given: Delegation) -> Delegated {
+    let Delegation { watermark, level, numbers, .. } = given;
+    Delegated { attr: dir.attr(ino), depth: dir.depth, delegation: dir.delegation, watermark, level, numbers }
 }
 
-/// A mutation has come again, and this is its stored answer. One that gives a directory may not be true any more: when
-/// it was called back, the client has returned what it did not know to have, and others have made names there. Errors:
+/// Returns the stored reply of a repeated mutation. A reply that grants a directory may no longer be true: on a recall,
+/// the client has returned a directory that it did not know it had, and others have made names there. Errors:
 /// DelegationLost.
 pub(crate) fn repeated(p: &Partition, stored: FsResult<WriteReply>) -> FsResult<WriteReply> {
     match stored {
@@ -138,18 +128,18 @@ fn still_given(p: &Partition, Delegated { attr, delegation, .. }: &Delegated) ->
     // Each grant makes a new version of the names.
     let is_same = dir.delegation == *delegation && dir.trunc_seq == attr.trunc_seq;
     let given = p.delegation_of(&dir).filter(|_| is_same).ok_or(FsError::DelegationLost)?;
-    Ok(answer(attr.ino, &dir, given))
+    Ok(reply(attr.ino, &dir, given))
 }
 
-/// The directory, if the session may have it for itself now.
+/// The directory, if it may be delegated to the session now.
 fn free_dir(p: &Partition, session: SessionId, ino: Ino) -> FsResult<Inode> {
     let dir = p.any_dir(ino)?;
     p.may_list(session, &dir)?;
     // No Conflict, after which the client would ask until the transaction ends. That may take hours if a partition is
     // away, and ordinary changes of other names there need not wait for it.
     let is_free = locks::entries_exclusive(p, ino).and_then(|()| locks::link_free(p, ino)).is_ok();
-    let can_answer = (is_free || p.faults.rash_grants) && !p.t.unsorted.contains(&ino);
-    if can_answer { Ok(dir) } else { Err(FsError::NotSupported) }
+    let can_reply = (is_free || p.faults.rash_grants) && !p.t.unsorted.contains(&ino);
+    if can_reply { Ok(dir) } else { Err(FsError::NotSupported) }
 }
 
 /// Begins the session's next delegation, with which the one before ends.
@@ -167,28 +157,11 @@ fn begin(p: &mut Partition, cx: &Cx, caller: &Caller, before: u64) -> FsResult<(
     let (number, level) = (cx.now.0, p.level());
     let Caller { session, token, .. } = *caller;
     let given =
-        Delegation { session, token, before, mark: 0, level, over: None, numbers, late: LateChanges::default() };
+        Delegation { session, token, before, watermark: 0, level, over: None, numbers, late: LateChanges::default() };
     p.t.delegations.put(&number, &given);
     let record = session::live(p, session)?;
     p.t.sessions.put(&session, &Session { delegation: number, ..record });
     Ok((number, given))
-}
-
-/// Takes a delegation from its session, if the leader that says so still led when the command was logged. Errors:
-/// NotSupported.
-pub(crate) fn revoke(p: &mut Partition, cx: &Cx, delegation: u64, term: u64) -> FsResult<()> {
-    if p.level() < DELEGATION_LEVEL {
-        return Err(FsError::NotSupported);
-    }
-    let living = p.t.delegations.get(&delegation).filter(|d| d.over.is_none());
-    // The next leader may have heard of the delegate since.
-    if let Some(mut d) = living.filter(|_| term == cx.at.term || p.faults.any_term) {
-        if p.level() >= MERGE_LEVEL {
-            d.late.revoked = cx.now;
-        }
-        p.t.delegations.put(&delegation, &d.ended(DelegationEnd::Revoked));
-    }
-    Ok(())
 }
 
 impl Partition {
@@ -216,25 +189,25 @@ impl Partition {
             dir.delegation = 0;
         }
     }
-    /// Whether a name of this inode may go or move: NotPermitted if its flags forbid that. A client that answers by
-    /// itself has looked at them, and others may have set some since. What it has answered about a file stands all the
-    /// same, or everything behind it would be lost, too.
+    /// Whether a name of this inode may go or move: NotPermitted if its flags forbid that. A delegate has checked the
+    /// flags, but others may have set some since. Its write-behind operation on a file stands anyway, or all operations
+    /// after it would be lost, too.
     pub(crate) fn may_lose_name(&self, inode: &Inode) -> FsResult<()> {
-        let is_answered = self.acting != 0 && !self.partial && !inode.is_dir();
-        if is_answered { Ok(()) } else { inode.may_change() }
+        let is_write_behind = self.acting != 0 && !self.partial && !inode.is_dir();
+        if is_write_behind { Ok(()) } else { inode.may_change() }
     }
-    /// Whether a session may hear of the names in this directory. Conflict: another one may have changed them.
+    /// Whether a session may read the names in this directory. Conflict: another session may have changed them.
     pub(crate) fn may_list(&self, session: SessionId, dir: &Inode) -> FsResult<()> {
         match self.delegation_of(dir) {
             Some(d) if d.session != session && !self.faults.no_guard => Err(FsError::Conflict),
             _ => Ok(()),
         }
     }
-    /// The session that has this directory for itself.
-    pub fn lent(&self, dir: Ino) -> Option<Lent> {
+    /// The session to which this directory is delegated.
+    pub fn delegated_dir(&self, dir: Ino) -> Option<DelegatedDir> {
         let inode = self.t.inodes.get(&dir).filter(Inode::is_dir)?;
         let session = self.delegation_of(&inode)?.session;
-        Some(Lent { dir, delegation: inode.delegation, session })
+        Some(DelegatedDir { dir, delegation: inode.delegation, session })
     }
     /// Number of delegations that live.
     pub fn delegations(&self) -> usize {
@@ -244,9 +217,9 @@ impl Partition {
     pub fn living_delegations(&self) -> impl Iterator<Item = u64> {
         self.t.delegations.iter().filter(|(_, d)| d.over.is_none()).map(|(number, _)| number)
     }
-    /// Delegated directories that must be returned before this can be done. Questions of the delegate itself do not
-    /// wait for them.
-    pub fn in_the_way(&self, of: Asked<'_>) -> Vec<Lent> {
+    /// Delegated directories that must be returned before this can be done. The delegate's own queries do not wait for
+    /// them.
+    pub fn in_the_way(&self, of: Asked<'_>) -> Vec<DelegatedDir> {
         if self.t.delegations.is_empty() {
             return Vec::new();
         }
@@ -263,7 +236,7 @@ impl Partition {
         };
         dirs.sort_unstable();
         dirs.dedup();
-        dirs.into_iter().filter_map(|dir| self.lent(dir)).collect()
+        dirs.into_iter().filter_map(|dir| self.delegated_dir(dir)).collect()
     }
     /// A directory, and what a name in it names: that may be a directory, too, and goes or moves.
     fn both(&self, parent: Ino, name: &Name) -> Vec<Ino> {
@@ -288,7 +261,7 @@ impl Partition {
             | TxnPart::AddLink { .. }
             | TxnPart::DropLink { .. }
             | TxnPart::Supersede { .. }
-            | TxnPart::Recall { .. } => Vec::new(),
+            | TxnPart::Untrash { .. } => Vec::new(),
         }
     }
 }

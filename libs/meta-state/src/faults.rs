@@ -1,8 +1,8 @@
 //! What tests change in a partition, see `fusefs_types::hooks`.
 
-use fusefs_types::hooks::Plant;
+use fusefs_types::hooks::Injection;
 
-/// Bugs planted on purpose, so that tests can show that they are found, and limits made small. All off outside tests.
+/// Bugs injected on purpose, so that tests can show that they are found, and limits made small. All off outside tests.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
@@ -20,7 +20,7 @@ pub struct Faults {
     pub no_ancestry: bool,
     /// Readers look through locks.
     pub no_block: bool,
-    /// Orphans are freed on the word of a leader of another term.
+    /// Orphans are freed on the confirmation of a leader of another term.
     pub any_term: bool,
     /// What only the trash keeps is freed as orphans are.
     pub free_kept: bool,
@@ -28,7 +28,7 @@ pub struct Faults {
     pub forgetful: bool,
     /// A close counts although the session has opened the file again.
     pub late_closes: bool,
-    /// A session that rests opens files without a word in the log.
+    /// A session that rests opens files without an entry in the log.
     pub no_stir: bool,
     /// The leader proposes that a session rests which is not attached yet.
     pub rests_unattached: bool,
@@ -38,21 +38,21 @@ pub struct Faults {
     pub blind_packs: bool,
     /// A pack counts although it was given up, and its body may be deleted.
     pub late_packs: bool,
-    /// Delegated directories are in the way of no command and no question.
+    /// Delegated directories block no command and no query.
     pub no_guard: bool,
-    /// A session gets a directory for itself although a transaction works in it.
+    /// A directory is delegated although a transaction works in it.
     pub rash_grants: bool,
     /// A session that asks for empty directories gets those with names, too.
     pub gives_full: bool,
-    /// What a client has answered is executed also behind a gap.
+    /// Write-behind operations are executed even after a gap.
     pub takes_gaps: bool,
-    /// The record of a delegation keeps the mark that it had before a batch.
-    pub forgets_mark: bool,
+    /// The record of a delegation keeps the watermark that it had before a batch.
+    pub forgets_watermark: bool,
     /// What stands behind a refused operation counts.
     pub past_refusals: bool,
     /// A revoked delegate changes directories that others have changed since, and removes such files.
     pub late_changes: bool,
-    /// Records say with the client's time when an answered operation was.
+    /// Records use the client's time to say when a write-behind operation happened.
     pub told_order: bool,
     /// An external object gets a record among those that the partition deletes.
     pub owns_externals: bool,
@@ -62,7 +62,7 @@ pub struct Faults {
     pub cut_batch: Option<usize>,
 }
 
-impl Plant for Faults {
+impl Injection for Faults {
     const NONE: &'static Faults = &Faults {
         no_dedupe: false,
         no_fence: false,
@@ -84,7 +84,7 @@ impl Plant for Faults {
         rash_grants: false,
         gives_full: false,
         takes_gaps: false,
-        forgets_mark: false,
+        forgets_watermark: false,
         past_refusals: false,
         late_changes: false,
         told_order: false,

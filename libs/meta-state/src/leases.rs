@@ -1,18 +1,23 @@
 //! Leases on the names of directories (PROTOCOL 53 to 57, `docs/design/delegations.md`), as a partition's leader
 //! keeps them. Pure: time comes in as milliseconds of a clock that never goes back.
 //!
-//! A session with a lease answers lookups in the directory from its memory. So a command of another session that
-//! changes names there waits until the lease has run out. A lease is short, and is never called back: the mechanism is
-//! that of Gray and Cheriton, "Leases" (SOSP 1989), without messages to holders.
+//! A session with a lease serves lookups in the directory from its memory. So a command of another session that changes
+//! names there waits until the lease has expired. A lease is short, and is never recalled: the mechanism is that of
+//! Gray and Cheriton, "Leases" (SOSP 1989), without messages to lease holders. A lease on a single entry ([`entries`])
+//! holds back only the commands that name it.
+
+mod entries;
 
 use crate::{Partition, locks};
+use entries::{EntryKey, EntryLeases};
 use fusefs_types::{
-    Ino, SessionId,
-    answered::AnsweredBody,
+    FileKind, Ino, Name, SessionId,
     check::Mend,
     command::Body,
     limits::{LEASED_DIRS_MAX, NAME_LEASE_PAUSE_MS},
+    ops::Write,
     txn::{Internal, TxnPart, TxnStep},
+    write_behind::WriteBehindBody,
 };
 use std::collections::BTreeMap;
 
@@ -20,6 +25,8 @@ use std::collections::BTreeMap;
 const SWEEP_MS: u64 = 1_000;
 /// With more running transactions than these a partition grants no lease: it would have to read them all.
 const TRANSACTIONS_MAX: u64 = 64;
+/// After so many waits within [`NAME_LEASE_PAUSE_MS`], the partition grants no lease of that kind for as long.
+const WAITS_MAX: u32 = 4;
 
 /// The leases on one directory. Of any number of holders it is enough to know the last two ends.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,6 +63,18 @@ pub struct NameChange {
     session: SessionId,
     /// Each directory once.
     dirs: Vec<Ino>,
+    /// Each entry once.
+    entries: Vec<EntryKey>,
+}
+
+/// The entries that a mutation adds or removes, or all of a directory that it delegates.
+fn entries_of(write: &Write) -> Vec<EntryKey> {
+    let named: Vec<EntryKey> = match write {
+        Write::Create(x) => vec![EntryKey::of(x.parent, &x.name)],
+        Write::Link(x) => vec![EntryKey::of(x.parent, &x.name)],
+        _ => write.effect().displaced_names().map(|(dir, name)| EntryKey::of(dir, name)).collect(),
+    };
+    if named.is_empty() { write.effect().leased_directories().map(EntryKey::all).collect() } else { named }
 }
 
 impl NameChange {
@@ -63,38 +82,44 @@ impl NameChange {
     /// directories it needs ([`Partition::may_lease`]). Each partition has a first step, so a rename between two may
     /// wait for leases in both.
     pub fn of(body: &Body) -> Option<NameChange> {
-        let (session, mut dirs): (SessionId, Vec<Ino>) = match body {
+        let (session, mut entries): (SessionId, Vec<EntryKey>) = match body {
             Body::Client(caller, write) | Body::Internal(Internal::TxnBegin { caller, write, .. }) => {
-                (caller.session, write.effect().leased_directories().collect())
+                (caller.session, entries_of(write))
             }
-            // Others may have leases there: a delegate that was revoked still sends what it had answered.
-            Body::Answered(batch) => {
+            // Others may have leases there: a revoked delegate still sends its write-behind operations.
+            Body::WriteBehind(batch) => {
                 let writes = batch.ops.iter().filter_map(|op| match &op.body {
-                    AnsweredBody::Write(write) => Some(write),
-                    AnsweredBody::Return(_) => None,
+                    WriteBehindBody::Write(write) => Some(write),
+                    WriteBehindBody::Return(_) => None,
                 });
-                (batch.session, writes.flat_map(|write| write.effect().leased_directories()).collect())
+                (batch.session, writes.flat_map(entries_of).collect())
             }
             Body::Internal(Internal::Txn(message)) => match &message.step {
-                TxnStep::Prepare(part) | TxnStep::Execute(part) => (message.session, vec![directory_of(part)?]),
+                TxnStep::Prepare(part) | TxnStep::Execute(part) => (message.session, vec![entry_of(part)?]),
                 TxnStep::Enlist(..) | TxnStep::Commit(_) | TxnStep::Abort(_) => return None,
             },
-            Body::Internal(Internal::Mend(Mend::DropName { place, .. })) => (SessionId(0), vec![place.directory]),
-            Body::Internal(Internal::Mend(Mend::AddName { directory, .. })) => (SessionId(0), vec![*directory]),
+            Body::Internal(Internal::Mend(Mend::DropName { place, .. })) => {
+                (SessionId(0), vec![EntryKey::all(place.directory)])
+            }
+            Body::Internal(Internal::Mend(Mend::AddName { directory, .. })) => {
+                (SessionId(0), vec![EntryKey::all(*directory)])
+            }
             Body::Internal(_) => return None,
         };
-        dirs.sort_unstable();
+        entries.sort_unstable();
+        entries.dedup();
+        let mut dirs: Vec<Ino> = entries.iter().map(|entry| entry.dir).collect();
         dirs.dedup();
-        (!dirs.is_empty()).then_some(NameChange { session, dirs })
+        (!dirs.is_empty()).then_some(NameChange { session, dirs, entries })
     }
 }
 
-fn directory_of(part: &TxnPart) -> Option<Ino> {
+fn entry_of(part: &TxnPart) -> Option<EntryKey> {
     match part {
-        TxnPart::Remove { parent, .. }
-        | TxnPart::Insert { parent, .. }
-        | TxnPart::Exchange { parent, .. }
-        | TxnPart::Whiteout { parent, .. } => Some(*parent),
+        TxnPart::Remove { parent, name, .. }
+        | TxnPart::Insert { parent, name, .. }
+        | TxnPart::Exchange { parent, name, .. }
+        | TxnPart::Whiteout { parent, name, .. } => Some(EntryKey::of(*parent, name)),
         TxnPart::Topology
         | TxnPart::MakeDirectory { .. }
         | TxnPart::MakeFile { .. }
@@ -104,19 +129,52 @@ fn directory_of(part: &TxnPart) -> Option<Ino> {
         | TxnPart::Supersede { .. }
         | TxnPart::Moved { .. }
         | TxnPart::Discard { .. }
-        | TxnPart::Recall { .. } => None,
+        | TxnPart::Untrash { .. } => None,
     }
 }
 
 impl Partition {
     /// Whether only a command that has yet to be proposed can change a name in this directory behind the session's
-    /// back: no transaction has begun to, and no other session has the directory for itself.
+    /// back: no transaction has begun to, and the directory is not delegated to another session.
     pub fn may_lease(&self, session: SessionId, dir: Ino) -> bool {
-        let names_it = |(part, _): &(TxnPart, _)| directory_of(part) == Some(dir);
         self.any_dir(dir).is_ok_and(|inode| self.may_list(session, &inode).is_ok())
             && locks::entries_exclusive(self, dir).is_ok()
-            && self.t.txns.len() <= TRANSACTIONS_MAX
-            && !self.t.txns.iter().any(|(_, txn)| txn.parts.iter().any(names_it))
+            && self.has_no_transaction_on(|entry| entry.dir == dir)
+    }
+
+    /// The same for one entry, which must lead to this directory or symbolic link. A delegate may have changed it
+    /// already, so it gets no lease either.
+    pub(crate) fn may_lease_entry(&self, session: SessionId, (dir, name, ino): &(Ino, Name, Ino)) -> bool {
+        let is_path = |kind| matches!(kind, FileKind::Directory | FileKind::Symlink);
+        self.any_dir(*dir).is_ok_and(|inode| self.may_list(session, &inode).is_ok())
+            && self.delegated_dir(*dir).is_none()
+            && self.find(*dir, name).is_some_and(|(_, entry)| entry.ino == *ino && is_path(entry.kind))
+            && !locks::blocked_name(self, *dir, name)
+            && self.has_no_transaction_on(|entry| entry == EntryKey::of(*dir, name))
+    }
+
+    fn has_no_transaction_on(&self, is_it: impl Fn(EntryKey) -> bool) -> bool {
+        let names_it = |(part, _): &(TxnPart, _)| entry_of(part).is_some_and(&is_it);
+        self.t.txns.len() <= TRANSACTIONS_MAX && !self.t.txns.iter().any(|(_, txn)| txn.parts.iter().any(names_it))
+    }
+}
+
+/// Counts the commands that wait for leases, so that `rm -r` does not wait for each directory of a busy reader.
+#[derive(Debug, Default)]
+struct WaitBudget {
+    /// When the present period ends, and the waits in it.
+    period: (u64, u32),
+    /// No lease at all is granted before this time.
+    paused_ms: u64,
+}
+
+impl WaitBudget {
+    fn spend(&mut self, now_ms: u64) {
+        let next_ms = now_ms.saturating_add(NAME_LEASE_PAUSE_MS);
+        self.period = if now_ms < self.period.0 { (self.period.0, self.period.1 + 1) } else { (next_ms, 1) };
+        if self.period.1 >= WAITS_MAX {
+            self.paused_ms = next_ms;
+        }
     }
 }
 
@@ -126,15 +184,15 @@ pub struct NameLeases {
     dirs: BTreeMap<Ino, LeasedDir>,
     /// Changes between [`NameLeases::begin`] and [`NameLeases::end`], by directory.
     changing: BTreeMap<Ino, u32>,
-    /// No lease at all is granted before this time.
-    paused_ms: u64,
+    budget: WaitBudget,
     swept_ms: u64,
+    entries: EntryLeases,
 }
 
 impl NameLeases {
     /// Whether a lease on the directory may be granted now.
     pub fn is_open(&mut self, dir: Ino, now_ms: u64) -> bool {
-        if now_ms < self.paused_ms || self.changing.contains_key(&dir) {
+        if now_ms < self.budget.paused_ms || self.changing.contains_key(&dir) {
             return false;
         }
         match self.dirs.get(&dir) {
@@ -151,9 +209,14 @@ impl NameLeases {
         self.dirs.len() < LEASED_DIRS_MAX
     }
 
-    /// Notes a lease on a directory that [is open](NameLeases::is_open), before the names are read for its answer.
+    /// Notes a lease on a directory that [is open](NameLeases::is_open), before the names are read for the reply.
     pub fn grant(&mut self, dir: Ino, session: SessionId, until_ms: u64) {
         self.dirs.entry(dir).or_default().grant(session, until_ms);
+    }
+
+    /// Grants a lease on an entry if it may, before the state is read for the reply.
+    pub fn grant_entry(&mut self, (dir, name): (Ino, &Name), session: SessionId, now_ms: u64, until_ms: u64) -> bool {
+        self.entries.grant(EntryKey::of(dir, name), session, now_ms, until_ms)
     }
 
     /// A command is about to be proposed. Returns from when on it may be: later than `now_ms` if other sessions have
@@ -169,11 +232,15 @@ impl NameLeases {
                 leased.paused_ms = now_ms.saturating_add(NAME_LEASE_PAUSE_MS);
             }
         }
-        free_ms
+        if free_ms > now_ms {
+            self.budget.spend(now_ms);
+        }
+        free_ms.max(self.entries.begin(change, now_ms))
     }
 
     /// The leader has applied the command, or has not proposed it.
     pub fn end(&mut self, change: &NameChange) {
+        self.entries.end(change);
         for dir in &change.dirs {
             match self.changing.get_mut(dir) {
                 Some(count) if *count > 1 => *count -= 1,
@@ -186,7 +253,8 @@ impl NameLeases {
     /// no lease for [`NAME_LEASE_PAUSE_MS`].
     pub fn abandon(&mut self, change: &NameChange, now_ms: u64) {
         self.end(change);
-        self.paused_ms = now_ms.saturating_add(NAME_LEASE_PAUSE_MS);
+        self.budget.paused_ms = now_ms.saturating_add(NAME_LEASE_PAUSE_MS);
+        self.entries.budget.paused_ms = self.budget.paused_ms;
     }
 }
 
@@ -198,7 +266,7 @@ mod tests {
     const DIR: Ino = Ino(7);
 
     fn change(session: u128) -> NameChange {
-        NameChange { session: SessionId(session), dirs: vec![DIR] }
+        NameChange { session: SessionId(session), dirs: vec![DIR], entries: vec![EntryKey::all(DIR)] }
     }
 
     proptest! {
@@ -228,6 +296,25 @@ mod tests {
         assert_eq!(leases.begin(&change(2), 30), 300);
         leases.end(&change(2));
         assert!(!leases.is_open(DIR, 29 + NAME_LEASE_PAUSE_MS) && leases.is_open(DIR, 30 + NAME_LEASE_PAUSE_MS));
+    }
+
+    /// Checks: PROTOCOL 56.
+    #[test]
+    fn a_walk_that_removes_leased_names_waits_only_a_few_times() {
+        for is_entry in [false, true] {
+            let (mut leases, mut waits, name) = (NameLeases::default(), 0, Name::new("d").unwrap());
+            for (dir, now_ms) in (1..30).map(|n| (Ino(n), n * 300)) {
+                if is_entry {
+                    leases.grant_entry((dir, &name), SessionId(1), now_ms, now_ms + 300);
+                } else if leases.is_open(dir, now_ms) {
+                    leases.grant(dir, SessionId(1), now_ms + 300);
+                }
+                let removal = NameChange { dirs: vec![dir], entries: vec![EntryKey::of(dir, &name)], ..change(2) };
+                waits += u32::from(leases.begin(&removal, now_ms) > now_ms);
+                leases.end(&removal);
+            }
+            assert_eq!(waits, WAITS_MAX);
+        }
     }
 
     #[test]

@@ -3,11 +3,11 @@
 //! decides. Pure: the tests of the client run the same code.
 //!
 //! - A call waits for the locks in its way, and for earlier calls whose locks exclude its own.
-//! - When a lock goes, only calls that can have theirs now are told. A place lapses when its client asks no more.
+//! - When a lock goes, only calls that can have theirs now are notified. A place expires when its client stops asking.
 //! - An earlier call keeps others back only for a while if one lock does not get out of its way: the owner of that lock
 //!   may need a call that is kept back. For the same reason no owner waits behind a call that waits for its own lock.
-//! - A call for a lock of a process is refused when it surely waits for itself ([`LockQueue::ask`]). Circles over
-//!   several partitions are found by clients, which ask all leaders ([`LockQueue::waits_of`]).
+//! - A call for a lock of a process is refused when it surely waits for itself ([`LockQueue::ask`]). Cycles over
+//!   several partitions are found by clients, which query all leaders ([`LockQueue::waits_of`]).
 //!   As in Linux, a process counts as waiting when one of its threads is.
 
 use crate::Partition;
@@ -18,12 +18,12 @@ use fusefs_types::{
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// A place lapses when its client has not asked for so long. Clients ask every second.
+/// A place expires when its client has not asked for this long. Clients ask every second.
 pub const PLACE_MS: u64 = 3_000;
 /// How long one lock may be in the way of a call before later calls pass that call.
 pub const PATIENCE_MS: u64 = 10_000;
 /// Calls that the search for a deadlock looks at.
-const CIRCLE_MAX: usize = 64;
+const CYCLE_MAX: usize = 64;
 
 /// The lock that a call waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl WantedLock {
         let wanted = WantedLock { ino: x.ino, session, owner: x.owner, start: x.start, end: x.end, write };
         (x.wait && x.op != LockOp::Unlock).then_some(wanted)
     }
-    /// The answer to a call that is kept back needs a lock that is in the way: the wanted one stands for it.
+    /// The reply to a call that is kept back needs a lock that is in the way: the wanted one stands for it.
     pub fn as_held(&self) -> HeldLock {
         let WantedLock { session, owner, start, end, write, .. } = *self;
         HeldLock { session, owner, start, end, write, pid: 0 }
@@ -64,9 +64,10 @@ impl WantedLock {
     fn in_the_way(&self, p: &Partition) -> impl Iterator<Item = HeldLock> {
         p.all_in_the_way(self.ino, self.session, self.owner, (self.start, self.end), self.write)
     }
-    /// Other sessions that hold such locks.
+    /// Other sessions that hold such locks, or use the file as shared memory.
     pub fn blockers(&self, p: &Partition) -> Vec<SessionId> {
-        self.in_the_way(p).map(|held| held.session).filter(|holder| *holder != self.session).collect()
+        let locks = self.in_the_way(p).chain(p.memory_holder(self.ino));
+        locks.map(|held| held.session).filter(|holder| *holder != self.session).collect()
     }
     fn is_free(&self, p: &Partition) -> bool {
         self.in_the_way(p).next().is_none()
@@ -76,17 +77,17 @@ impl WantedLock {
 /// For how long a call has surely waited. All numbers are from [`LockQueue::number`], which counts like a clock.
 #[derive(Clone, Copy, Debug)]
 struct Waited {
-    /// Ticket of the first answer that it got here.
+    /// Ticket of the first reply that it got here.
     first: u64,
-    /// Newest ticket that its client has shown: the call still waited when the answer with it arrived. 0 = none.
+    /// Newest ticket that its client has shown: the call still waited when the reply with it arrived. 0 = none.
     shown: u64,
     /// Newest ticket that it was given.
     ticket: u64,
 }
 
-/// A circle of calls that wait for each other, as the leader saw it.
+/// A cycle of calls that wait for each other, as the leader saw it.
 #[derive(Debug)]
-struct Circle {
+struct Cycle {
     /// Numbers before and after the look.
     seen: (u64, u64),
     calls: Vec<u64>,
@@ -104,7 +105,7 @@ struct LockWaiter {
     behind: Option<((SessionId, LockOwner), u64)>,
     /// Only of calls that can be refused with Deadlock.
     waited: Option<Waited>,
-    circle: Option<Circle>,
+    cycle: Option<Cycle>,
 }
 
 impl LockWaiter {
@@ -152,18 +153,18 @@ impl LockQueue {
         let (number, earlier) = self.place(p, wanted, now_ms);
         let kept_back = self.kept_back(p, &earlier, wanted, now_ms);
         if let Some(place) = self.places.get_mut(&number) {
-            // Should a held lock refuse the attempt, the call has to hear of its end.
+            // If a held lock refuses the attempt, the call has to be notified of that lock's end.
             place.told = false;
         }
         !kept_back
     }
 
-    /// A call that waits asks for its turn. Returns what it waits for (None = it should try), and the ticket for its
-    /// next question.
+    /// A waiting call asks for its turn. Returns what it waits for (None = it should try), and the ticket for its next
+    /// query.
     ///
     /// `ticket` is set for a call that may be refused because it waits for itself: what the client shows
     /// ([`fusefs_types::lock::LockAsk::Waits`]). `begun` = what [`LockQueue::enter`] returned before `p` was looked at.
-    /// The first question that finds a circle only notes it. A later one believes it when each call in it has shown
+    /// The first query that finds a cycle only notes it. A later one believes it when each call in the cycle has shown
     /// that it waited from before that look until after it. So there was a moment at which each of them waited for a
     /// lock that the next one had. Errors: Deadlock; then the call has no place any more.
     pub fn ask(
@@ -280,7 +281,7 @@ impl LockQueue {
             *self = LockQueue { term: self.term, number: self.number, ..LockQueue::default() };
         }
         self.number += 1;
-        let place = LockWaiter { wanted, heard_ms: 0, told: false, behind: None, waited: None, circle: None };
+        let place = LockWaiter { wanted, heard_ms: 0, told: false, behind: None, waited: None, cycle: None };
         self.places.insert(self.number, place);
         self.by_lock.insert((wanted.ino, wanted.owner.space, self.number));
         self.by_owner.insert((wanted.session, wanted.owner, self.number));
@@ -298,7 +299,7 @@ impl LockQueue {
         self.places.get(&number).is_some_and(|place| place.heard_ms.saturating_add(PLACE_MS) > now_ms)
     }
 
-    /// Calls that wait for locks of one family on an inode, in order. Places that have lapsed go.
+    /// Calls that wait for locks of one family on an inode, in order. Expired places are removed.
     fn line(&mut self, ino: Ino, space: LockSpace, now_ms: u64) -> Vec<u64> {
         let all: Vec<u64> = self.by_lock.range((ino, space, 0)..=(ino, space, u64::MAX)).map(|key| key.2).collect();
         let (line, lapsed): (Vec<u64>, Vec<u64>) = all.into_iter().partition(|n| self.lives(*n, now_ms));
@@ -327,24 +328,24 @@ impl LockQueue {
 
     /// Whether the call surely waits for itself: see [`LockQueue::ask`].
     fn deadlocked(&mut self, p: &Partition, number: u64, (begun, now_ms): (u64, u64)) -> bool {
-        let calls = self.circle(p, number, now_ms);
+        let calls = self.cycle(p, number, now_ms);
         let waited: Vec<Waited> = calls.iter().filter_map(|n| self.places.get(n)?.waited).collect();
         let from = |look: u64| waited.iter().all(|w| w.first <= look);
         let Some(place) = self.places.get_mut(&number) else { return false };
-        if let Some(circle) = &place.circle
-            && circle.calls == calls
-            && from(circle.seen.0)
+        if let Some(cycle) = &place.cycle
+            && cycle.calls == calls
+            && from(cycle.seen.0)
         {
-            return waited.iter().all(|w| w.shown >= circle.seen.1);
+            return waited.iter().all(|w| w.shown >= cycle.seen.1);
         }
         let provable = !calls.is_empty() && from(begun);
-        place.circle = provable.then_some(Circle { seen: (begun, self.number), calls });
+        place.cycle = provable.then_some(Cycle { seen: (begun, self.number), calls });
         false
     }
 
-    /// A circle of calls with this one at its end: the owner of each has a lock that the next one waits for, and this
+    /// A cycle of calls with this one at its end: the owner of each has a lock that the next one waits for, and this
     /// one's owner has a lock that the first one waits for. Empty = there is none, or it is too large.
-    fn circle(&self, p: &Partition, number: u64, now_ms: u64) -> Vec<u64> {
+    fn cycle(&self, p: &Partition, number: u64, now_ms: u64) -> Vec<u64> {
         let Some(first) = self.places.get(&number).map(|c| c.wanted) else { return Vec::new() };
         // Each call that was reached, and the one that waits for its owner.
         let mut reached = BTreeMap::from([(number, number)]);
@@ -358,7 +359,7 @@ impl LockQueue {
                 }
                 for next in self.calls_of(lock.session, lock.owner) {
                     let waits = self.places.get(&next).is_some_and(|c| c.waited.is_some()) && self.lives(next, now_ms);
-                    if waits && reached.len() < CIRCLE_MAX && !reached.contains_key(&next) {
+                    if waits && reached.len() < CYCLE_MAX && !reached.contains_key(&next) {
                         reached.insert(next, at);
                         due.push_back(next);
                     }

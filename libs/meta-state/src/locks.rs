@@ -4,7 +4,7 @@ use crate::{
     Partition,
     record::{Lock, LockKey, PartState, TxnState},
 };
-use fusefs_types::{FsError, FsResult, Ino, Name, external::IMPORT_LEVEL, ops::Write, txn::TxnId, txn::TxnPart};
+use fusefs_types::{FsError, FsResult, Ino, Name, ops::Write, txn::TxnId, txn::TxnPart};
 
 fn free(p: &Partition, key: LockKey) -> FsResult<()> {
     if p.t.locks.contains(&key) { Err(FsError::Conflict) } else { Ok(()) }
@@ -45,7 +45,7 @@ pub fn is_superseded(p: &Partition, ino: Ino) -> bool {
 
 /// Whether that may hold for any file.
 pub fn may_supersede(p: &Partition) -> bool {
-    !p.t.locks.is_empty() && p.level() >= IMPORT_LEVEL
+    !p.t.locks.is_empty()
 }
 
 /// Conflict when a directory move holds the topology.
@@ -53,7 +53,7 @@ pub fn topology_free(p: &Partition) -> FsResult<()> {
     free(p, LockKey::Topology)
 }
 
-/// Whether a linearizable read of the name must wait (answer Conflict, retry shortly): a transaction holds it and may
+/// Whether a linearizable read of the name must wait (reply Conflict, retry shortly): a transaction holds it and may
 /// have been decided elsewhere (PROTOCOL 20).
 pub fn blocked_name(p: &Partition, parent: Ino, name: &Name) -> bool {
     blocked(p, &LockKey::Name(parent, name.clone()))
@@ -108,7 +108,7 @@ fn keys(part: &TxnPart) -> Vec<(LockKey, LockMode)> {
             vec![(LockKey::Link(*ino), LockMode::Exclusive)]
         }
         TxnPart::Discard { ino, directory: false, .. } => vec![(LockKey::Link(*ino), LockMode::Exclusive)],
-        TxnPart::Recall { id, .. } => vec![(LockKey::Link(id.ino), LockMode::Exclusive)],
+        TxnPart::Untrash { id, .. } => vec![(LockKey::Link(id.ino), LockMode::Exclusive)],
         TxnPart::RemoveDirectory { ino } | TxnPart::Discard { ino, .. } => {
             vec![(LockKey::Entries(*ino), LockMode::Exclusive), (LockKey::Link(*ino), LockMode::Exclusive)]
         }

@@ -6,16 +6,16 @@ use crate::{
     record::{
         Aged, Blob, Counted, Cover, Covered, Dead, Delegation, Dentry, External, FileLock, Inode, KeptInodes, Leaving,
         Lock, Object, Orphan, OutboxItem, OwnerLimit, OwnerUse, Participant, Pin, QueuedCopy, Quota, Record,
-        RecordHome, Removed, Resting, Session, Stored, StoredExtent, StoredReply, Trash, TxnRecord, Unsorted, Xattr,
+        RecordHome, Removed, Resting, Session, SharedMemory, Stored, StoredExtent, StoredReply, Trash, TxnRecord,
+        Unsorted, Xattr,
         object::{get_id, put_id},
-        quota::QUOTA_LEVEL,
         wire::Wire,
     },
     store::{ChangedBlock, Key, PackedTree, Table},
 };
 use fusefs_types::{
     FileKind, FsError, FsResult, Hlc, Ino, KeyRange, ObjectId, PartitionId, RangeKey, RangeSet, VolumeId,
-    answered::DelegationEnd, hooks::ForTests, ops::PartitionUsage,
+    hooks::ForTests, ops::PartitionUsage,
 };
 use std::sync::Arc;
 
@@ -59,7 +59,7 @@ pub struct Meta {
     /// Bytes and inodes that the partition may have; `u64::MAX` = unlimited, as masters lend no credit yet
     /// (PROTOCOL 35).
     pub credit: (u64, u64),
-    /// Bytes under extents.
+    /// Bytes under extents, and the [`Inode::xattr_bytes`] of all inodes.
     pub bytes: u64,
     /// Bytes of blob puts that are not freed.
     pub inline_bytes: u64,
@@ -187,7 +187,7 @@ tables! {
     locks: Lock,
     /// Inodes without a name.
     orphans: Orphan,
-    /// Logged answers of sessions about orphans.
+    /// Logged replies of sessions about orphans.
     pins: Pin,
     /// Effects on other partitions; empty, because [`Tables::txns`] has them (PROTOCOL 7).
     outbox: OutboxItem,
@@ -227,6 +227,8 @@ tables! {
     externals: External,
     /// Files whose external data the leader copies.
     copies: QueuedCopy,
+    /// Files that serve as shared memory.
+    shared_memory: SharedMemory,
 }
 
 /// A partition. `Clone` is O(1) and shares everything until one side changes.
@@ -238,9 +240,9 @@ pub struct Partition {
     pub(crate) ranges: Arc<RangeSet>,
     pub(crate) meta: Meta,
     pub(crate) t: Tables,
-    /// Bugs planted by tests.
+    /// Bugs injected by tests.
     pub(crate) faults: ForTests<Faults>,
-    /// Commands answered with a stored reply since this replica was opened; not replicated.
+    /// Commands that got a stored reply since this replica was opened; not replicated.
     pub(crate) repeated: u64,
     /// Records that the largest command since this replica was opened has touched; not replicated.
     pub(crate) largest: u64,
@@ -250,12 +252,12 @@ pub struct Partition {
     pub(crate) external_bytes: u64,
     /// Inodes without a name in [`Tables::removed`]; follows from them.
     pub(crate) kept: KeptInodes,
-    /// This is what a client knows of a partition. It answers nothing about inodes that it has no record of.
+    /// This is what a client knows of a partition. It gives no reply about inodes that it has no record of.
     pub(crate) partial: bool,
     /// Delegation whose operations are being applied, 0 = none. Not replicated: commands begin and end without one.
     /// What a client knows always has the client's own.
     pub(crate) acting: u64,
-    /// That delegation is revoked, and the operation at hand is being merged (`crate::merge`). Not replicated.
+    /// That delegation is revoked, and the operation at hand is being merged (`crate::history`). Not replicated.
     pub(crate) merging: bool,
     /// Transactions whose records the command at hand has written. Not replicated: it hands them to its caller.
     pub(crate) advanced: Vec<u64>,
@@ -326,6 +328,10 @@ impl Partition {
     /// Feature level of the group.
     pub fn level(&self) -> u32 {
         self.meta.level
+    }
+    /// Whether `apply` behaves so at the present level.
+    pub fn has(&self, behaviour: crate::Behaviour) -> bool {
+        self.level() >= behaviour.level()
     }
     /// Highest stamp issued; the leader gives the next command a higher one.
     pub fn last(&self) -> Hlc {
@@ -404,12 +410,14 @@ impl Partition {
     }
     /// Passes over the numbers that lost commands may have given out: the partition goes on from an older state than
     /// clients and other partitions have seen. So no old handle leads to a new file (PROTOCOL 2), and no new
-    /// transaction gets the answers of a lost one (PROTOCOL 18). Inodes elsewhere may be in a tree that was lost, so no
-    /// new one gets its number. Delegates have seen newer states of their directories, so they lose them.
+    /// transaction gets the replies of a lost one (PROTOCOL 18). Inodes elsewhere may be in a tree that was lost, so no
+    /// new one gets its number. Delegates have seen newer states of their directories, so their delegations are
+    /// outdated ([`Partition::is_outdated`]). Others still wait for them to end.
     pub fn skip_lost(&mut self) {
         let living: Vec<(u64, Delegation)> = self.t.delegations.iter().filter(|(_, d)| d.over.is_none()).collect();
-        for (number, d) in living {
-            self.t.delegations.put(&number, &d.ended(DelegationEnd::Revoked));
+        for (number, mut d) in living {
+            d.late.revoked = self.meta.last;
+            self.t.delegations.put(&number, &d);
         }
         self.meta.packing = None; // a lost command may have finished the pack, and a restore point may need it
         let mut lost = LOST_MAX;
@@ -419,7 +427,7 @@ impl Partition {
             lost -= here;
         }
         self.meta.next_txn = self.meta.next_txn.saturating_add(LOST_MAX);
-        if self.meta.level >= QUOTA_LEVEL && self.owns(Ino::ROOT) {
+        if self.has(crate::Behaviour::TreeQuotas) && self.owns(Ino::ROOT) {
             let last = self.t.quotas.iter().last().map_or(0, |(project, _)| project);
             self.t.quotas.put(&last.saturating_add(LOST_TREES_MAX), &Quota::default());
         }
@@ -438,7 +446,7 @@ impl Partition {
         taken
     }
     /// Whether [`Partition::alloc_ino`] would succeed: NoSpace when the credit is used up, or when no numbers are left
-    /// until the masters grant more. What a client has answered already is not refused for the credit.
+    /// until the masters grant more. A write-behind operation is not refused for lack of credit.
     pub(crate) fn can_alloc(&self) -> FsResult<()> {
         if self.acting == 0 && self.t.inodes.len() >= self.meta.credit.1 {
             return Err(FsError::NoSpace);

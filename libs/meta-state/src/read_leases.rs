@@ -37,7 +37,7 @@ impl ChangeAuthor {
         let (session, token) = match body {
             Body::Client(_, Write::SetLock(_) | Write::SetAtimes(_)) => return None,
             Body::Client(caller, _) => (caller.session, Some(caller.token)),
-            Body::Answered(batch) => (batch.session, Some(batch.token)),
+            Body::WriteBehind(batch) => (batch.session, Some(batch.token)),
             Body::Internal(internal) => match internal {
                 Internal::TxnBegin { caller, .. } => (caller.session, Some(caller.token)),
                 Internal::Txn(message) => (message.session, None),

@@ -1,16 +1,16 @@
-//! What a client knows of a partition in which it has directories for itself (`docs/design/delegations.md`): a
-//! part of the partition's state, under the same code. So the client answers as the partition will when it hears of
-//! the operation.
+//! What a client knows of a partition in which directories are delegated to it (`docs/design/delegations.md`): a part
+//! of the partition's state, under the same code. So the client replies as the partition will when it receives the
+//! operation.
 //!
 //! - A directory is here with all its names, or not at all. No other session changes it, so "no such name" is sure.
-//! - A file is here if the session has made it under the delegation. All its names are in one directory: as long as the
-//!   client has that for itself, no other session finds the file. It is known *whole*, or in *outline*: its attributes.
+//! - A file is here if the session has made it under the delegation. All its names are in one directory: as long as
+//!   that is delegated, no other session finds the file. It is known *whole*, or in *outline*: its attributes.
 //! - Other files in a directory are known *by name*. They may have more names elsewhere, and other sessions change them
-//!   by their numbers. So the shadow tells none of their attributes, but it removes and moves the names that it knows.
+//!   by their numbers. So the shadow returns none of their attributes, but removes and moves the names that it knows.
 //!   Only a flag would forbid that: the names of files that have one are the partition's affair.
-//! - What has lost its last name is not here any more. As soon as the partition has heard of that, its trash may give
-//!   the file to another session.
-//! - What the shadow does not know is no error. It answers nothing then, and the client asks the partition.
+//! - An inode that has lost its last name is not here any more. As soon as the partition has learned of that, its trash
+//!   may give the file to another session.
+//! - What the shadow does not know is no error. It gives no reply then, and the client asks the partition.
 
 mod mode_acl;
 mod tentative;
@@ -18,23 +18,23 @@ mod tentative;
 use crate::{
     Cx, LogPos, Partition, PartitionConfig, WritePlan,
     ops::{self, acl},
-    record::{Dentry, DentryKey, Inode, Session, wire::answer_print},
+    record::{Dentry, DentryKey, Inode, Session, wire::reply_hash},
     session::is_outcome,
 };
 use bytes::Bytes;
 use fusefs_types::{
     Attr, FileKind, FsResult, Hlc, Ino, Name, RangeSet, SessionId,
     acl::AclKind,
-    answered::{AnsweredBody, AnsweredOp},
     attr::inode_flags::KEEP_NAMES,
     ops::{
         Create, Delegated, DirEntry, NLINK_UNKNOWN, NewNode, Piece, Read, ReadReply, Rename, RenameMode, Write,
         WriteReply,
     },
+    write_behind::{WriteBehindBody, WriteBehindOp},
 };
 use imbl::{OrdMap, OrdSet};
 use tentative::Savepoint;
-pub use tentative::TentativeAnswer;
+pub use tentative::TentativeReply;
 
 /// Longest target of a symbolic link, and longest value of an extended attribute, that a shadow keeps: its memory is
 /// counted as if records were short.
@@ -69,16 +69,16 @@ struct NamedFile {
     is_linked: bool,
 }
 
-/// What a client answers by itself.
-pub struct ShadowAnswer {
+/// A reply that a client gives locally.
+pub struct ShadowReply {
     /// The shadow behind the operation. The client goes on with it once its journal has `op`.
     pub after: Shadow,
-    /// The answer. Its errors are those of applications, below code 1000.
+    /// The reply. Its errors are those of applications, below code 1000.
     pub result: FsResult<WriteReply>,
-    /// What the partition has to hear of; None = the operation changes nothing.
-    pub op: Option<AnsweredOp>,
-    /// It is about a file that may have names elsewhere. There the partition tells attributes of the file, and these
-    /// are old ones until it has heard of the operation.
+    /// The operation that the partition has to receive; None = the operation changes nothing.
+    pub op: Option<WriteBehindOp>,
+    /// It is about a file that may have names elsewhere. There the partition returns attributes of the file, and these
+    /// are stale until it has received the operation.
     pub is_linked: bool,
 }
 
@@ -134,27 +134,28 @@ impl Shadow {
         self.has_seen(attr.change);
         true
     }
-    /// Numbers that are left for new inodes, as the partition has answered last. What it has not heard of yet may have
-    /// used some of them. [`Shadow::take_back`] undoes this, too; the next answer has them again.
+    /// Sets the numbers that are left for new inodes, from the partition's last reply. Operations that it has not
+    /// received yet may have used some. [`Shadow::take_back`] undoes this, too; the next reply has them again.
     pub fn numbers(&mut self, left: &[(u64, u64)]) {
         let unused = left.iter().map(|(next, end)| ((*next).max(self.made + 1), *end));
         self.partition.meta.free = unused.filter(|(next, end)| next < end).collect();
     }
-    /// Executes a mutation, if the client may answer it by itself. None: the shadow does not know enough, or others
-    /// have a part in it. The client asks the partition then, behind everything that is pending.
+    /// Executes a mutation, if the client may acknowledge it locally. None: the shadow does not know enough, or others
+    /// have a part in it. The client then sends it to the partition, after everything that is pending.
     ///
     /// `told` is shown as the time of the change. Should it not be above all stamps that the shadow has seen, the next
-    /// one is taken instead: see [`AnsweredOp::told`]. The answer to the removal of a file that is known by name has
+    /// one is taken instead: see [`WriteBehindOp::told`]. The reply to the removal of a file that is known by name has
     /// [`NLINK_UNKNOWN`].
-    pub fn answer(&self, told: Hlc, write: &Write) -> Option<ShadowAnswer> {
+    pub fn reply(&self, told: Hlc, write: &Write) -> Option<ShadowReply> {
         let mut after = self.clone();
-        let TentativeAnswer { result, op, is_linked } = after.try_answer(told, write)?;
+        let TentativeReply { result, op, is_linked } = after.try_reply(told, write)?;
         after.confirm();
-        Some(ShadowAnswer { after, result, op, is_linked })
+        Some(ShadowReply { after, result, op, is_linked })
     }
-    /// The same in place. An answer with an operation is tentative until [`Shadow::confirm`] or [`Shadow::take_back`].
-    /// Meanwhile only questions, [`Shadow::heed`] and [`Shadow::numbers`] leave it so; any other change takes it back.
-    pub fn try_answer(&mut self, told: Hlc, write: &Write) -> Option<TentativeAnswer> {
+    /// Executes a mutation in place. A reply with an operation is tentative until [`Shadow::confirm`] or
+    /// [`Shadow::take_back`]. Meanwhile only queries, [`Shadow::heed`] and [`Shadow::numbers`] leave it so; any other
+    /// change takes it back.
+    pub fn try_reply(&mut self, told: Hlc, write: &Write) -> Option<TentativeReply> {
         self.take_back();
         let plain = self.without_acl(write);
         if plain.is_none() && !self.is_alone(write) {
@@ -164,30 +165,41 @@ impl Shadow {
         let told = told.max(Hlc(self.partition.meta.last.0.saturating_add(1)));
         let stand_ins = self.named_by(write);
         let is_linked = stand_ins.iter().any(|ino| self.named.get(ino).is_some_and(|file| file.is_linked));
-        let (found, digest) = (self.partition.found_by(write), self.partition.t.digest());
+        let digest = self.partition.t.digest();
         self.begin();
         let unchanged = match self.execute(told, write, &stand_ins) {
             Err(e) if !is_outcome(e) => None,
             Ok(reply) if !is_dense(&reply) => None,
             Ok(reply) if self.partition.t.digest() != digest => {
-                let (makes, print) = (made_by(&reply), answer_print(&reply));
-                let op = AnsweredOp { told, makes, print, found, body: AnsweredBody::Write(write.clone()) };
-                return Some(TentativeAnswer { result: Ok(reply), op: Some(op), is_linked });
+                let (makes, print) = (made_by(&reply), reply_hash(&reply));
+                let op = WriteBehindOp {
+                    told,
+                    makes,
+                    print,
+                    found: Vec::new(),
+                    body: WriteBehindBody::Write(write.clone()),
+                };
+                return Some(TentativeReply { result: Ok(reply), op: Some(op), is_linked });
             }
-            result => Some(TentativeAnswer { result, op: None, is_linked }),
+            result => Some(TentativeReply { result, op: None, is_linked }),
         };
         self.take_back();
         unchanged
     }
-    /// Answers a question. None: the shadow does not know enough. An open is answered with attributes only, also if the
-    /// client wants the first extents along: it asks the partition for them when it reads. A lookup is answered without
-    /// attributes if the inode is not known, as if another partition had it.
+    /// What earlier clients put into [`WriteBehindOp::found`], for tests that build old logs.
+    #[cfg(feature = "test-hooks")]
+    pub fn found_by(&self, write: &Write) -> Vec<u64> {
+        self.partition.found_by(write)
+    }
+    /// Serves a query. None: the shadow does not know enough. An open returns only attributes, even if the client wants
+    /// the first extents too: it asks the partition for them when it reads. A lookup returns no attributes if the inode
+    /// is not known, as if another partition had it.
     pub fn read(&self, session: SessionId, read: &Read) -> Option<FsResult<ReadReply>> {
         self.read_unaffected(session, read).unwrap_or_else(|| self.confirmed().read_tables(session, read))
     }
     fn read_tables(&self, session: SessionId, read: &Read) -> Option<FsResult<ReadReply>> {
         let p = &self.partition;
-        let answer = match read {
+        let reply = match read {
             Read::Lookup { .. }
             | Read::GetAttr { .. }
             | Read::GetAttrs { .. }
@@ -200,11 +212,11 @@ impl Shadow {
             _ => return None,
         };
         let is_plus = matches!(read, Read::ReadDir { plus: true, .. });
-        match &answer {
+        match &reply {
             Err(e) if !is_outcome(*e) => None,
-            // The partition may have them, and tells all in one answer.
+            // The partition may have them, and returns all in one reply.
             Ok(ReadReply::Entries { entries, .. }) if is_plus && entries.iter().any(|e| e.attr.is_none()) => None,
-            _ => Some(answer),
+            _ => Some(reply),
         }
     }
     /// Whether the shadow knows something of the inode, perhaps only a name.
@@ -212,8 +224,8 @@ impl Shadow {
         let shadow = self.confirmed();
         shadow.partition.owns(ino) || shadow.named.contains_key(&ino)
     }
-    /// Takes note of attributes that a partition has told. If they say that a file keeps its names, only the partition
-    /// answers about these from now on.
+    /// Takes note of attributes that a partition has sent. If they say that a file keeps its names, only the partition
+    /// replies about these names from now on.
     pub fn heed(&mut self, attr: &Attr) {
         let saved = self.savepoint.as_mut().map(|savepoint| &mut savepoint.named);
         for named in saved.into_iter().chain([&mut self.named]) {
@@ -226,7 +238,7 @@ impl Shadow {
             }
         }
     }
-    /// The partition has changed a file for this client, and answered with its attributes. Nothing of the file may have
+    /// The partition has changed a file for this client, and replied with its attributes. Nothing of the file may have
     /// been pending. If it is not only known by name, it is known in outline from then on. Attributes that are no newer
     /// than the known ones change nothing, and neither do those of directories: only this client changes them.
     pub fn learn(&mut self, attr: &Attr) {
@@ -258,8 +270,8 @@ impl Shadow {
         self.partition.memory() + MEMBER_BYTES * (self.outline.len() + self.named.len()) as u64
     }
 
-    /// Whether the client may answer this by itself, as far as the code of the partition would not find out. That takes
-    /// some things that are not known here for absent.
+    /// Whether the client may acknowledge this locally, as far as the partition's code would not find out. That code
+    /// treats some things that are not known here as absent.
     fn is_alone(&self, write: &Write) -> bool {
         match write {
             _ if write.is_staged() => false,
@@ -278,7 +290,7 @@ impl Shadow {
             | Write::Reserve(_)
             | Write::Supersede(_)
             | Write::QueueCopy(_)
-            | Write::Recall(_)
+            | Write::Untrash(_)
             | Write::SetAtimes(_)
             | Write::Delegate(_)
             | Write::DelegateEmpty(_) => false,

@@ -23,9 +23,6 @@ use crate::{
 use fusefs_types::{FsError, FsResult, KeyRange, PartitionId, RangeSet, VolumeId};
 use std::io::{self, Read, Write};
 
-/// Feature level from which checkpoints have changes: no replica runs a binary that cannot read them.
-pub const CHANGES_LEVEL: u32 = 9;
-
 const MAGIC: &[u8; 8] = b"FUSEFSMP";
 const FORMAT: u16 = 1;
 const HEADER: u8 = 1;

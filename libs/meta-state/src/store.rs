@@ -396,6 +396,15 @@ impl<R: Record> Table<R> {
     pub fn prefix(&self, prefix: Vec<u8>) -> impl Iterator<Item = (R::Key, R)> {
         self.tree.scan(prefix.clone()).take_while(move |(k, _)| k.starts_with(&prefix)).filter_map(Self::both)
     }
+    /// Their keys, and the lengths of their encoded values, which are not decoded.
+    pub(crate) fn prefix_lengths(&self, prefix: Vec<u8>) -> impl Iterator<Item = (R::Key, usize)> {
+        let records = self.tree.scan(prefix.clone()).take_while(move |(k, _)| k.starts_with(&prefix));
+        records.inspect(|_| touch()).filter_map(|(key, value)| Some((R::decode_key(&key).ok()?, value.len())))
+    }
+    /// The length of a key's encoded value.
+    pub(crate) fn length(&self, key: &R::Key) -> Option<usize> {
+        self.value(key).map(<[u8]>::len)
+    }
     fn both((k, v): (Key, &[u8])) -> Option<(R::Key, R)> {
         touch();
         Some((R::decode_key(&k).ok()?, R::decode(v).ok()?))

@@ -1,4 +1,4 @@
-//! Counts a directory tree, as far as this partition has it (`fusefs du`). Each answer comes from one state. While
+//! Counts a directory tree, as far as this partition has it (`fusefs du`). Each reply comes from one state. While
 //! clients move things about in the tree, some may be counted twice or not at all, as by `du`.
 
 use crate::{
@@ -8,19 +8,19 @@ use crate::{
 use fusefs_types::{
     FileKind, Ino,
     limits::TREE_LOOKS_MAX,
-    tree::{LinkedFile, TreePage, TreeQuestion},
+    tree::{LinkedFile, TreePage, TreeQuery},
 };
 
 impl Partition {
-    /// Counts what the question names, or as much of it as one answer has room for.
-    pub fn count_tree(&self, question: &TreeQuestion) -> TreePage {
-        self.count_within(question, TREE_LOOKS_MAX)
+    /// Counts what the query names, or as much of it as one reply has room for.
+    pub fn count_tree(&self, query: &TreeQuery) -> TreePage {
+        self.count_within(query, TREE_LOOKS_MAX)
     }
     /// The same with so many looks at entries.
-    fn count_within(&self, question: &TreeQuestion, looks: u64) -> TreePage {
+    fn count_within(&self, query: &TreeQuery, looks: u64) -> TreePage {
         let (mut page, mut left) = (TreePage::default(), looks);
-        question.files.iter().for_each(|ino| self.count_file(*ino, &mut page));
-        (page.dirs, page.from) = (question.dirs.clone(), question.from);
+        query.files.iter().for_each(|ino| self.count_file(*ino, &mut page));
+        (page.dirs, page.from) = (query.dirs.clone(), query.from);
         while left > 0
             && let Some(dir) = page.dirs.pop()
         {
@@ -110,30 +110,30 @@ mod tests {
     fn a_tree_is_counted_once_however_small_the_answers_are() {
         let p = partition();
         for looks in [1, 2, 3, 7, 100, 1000] {
-            let mut question = TreeQuestion { dirs: vec![Ino(1)], ..TreeQuestion::default() };
+            let mut query = TreeQuery { dirs: vec![Ino(1)], ..TreeQuery::default() };
             let mut sum = TreeSum::default();
-            let (mut elsewhere, mut linked, mut answers) = ((Vec::new(), Vec::new()), Vec::new(), 0);
-            while !question.dirs.is_empty() {
-                let page = p.count_within(&question, looks);
+            let (mut elsewhere, mut linked, mut replies) = ((Vec::new(), Vec::new()), Vec::new(), 0);
+            while !query.dirs.is_empty() {
+                let page = p.count_within(&query, looks);
                 sum.add(&page.sum);
                 elsewhere.0.extend(page.dirs_elsewhere);
                 elsewhere.1.extend(page.files_elsewhere);
                 linked.extend(page.linked.iter().map(|file| file.ino.0));
-                question = TreeQuestion { dirs: page.dirs, from: page.from, files: Vec::new() };
-                answers += 1;
-                assert!(answers < 500, "it ends");
+                query = TreeQuery { dirs: page.dirs, from: page.from, files: Vec::new() };
+                replies += 1;
+                assert!(replies < 500, "it ends");
             }
             assert_eq!(sum, TreeSum { files: 101, dirs: 2, bytes: 1010, stored: 808 }, "{looks}");
             assert_eq!(elsewhere, (vec![Ino(1001)], vec![Ino(1002)]));
             assert_eq!(linked, [4, 4], "the asker counts it once");
-            assert!(looks < 1000 || answers == 1);
+            assert!(looks < 1000 || replies == 1);
         }
     }
 
     #[test]
     fn what_is_gone_is_not_counted() {
-        let question = TreeQuestion { dirs: vec![Ino(500), Ino(2)], from: 7, files: vec![Ino(501), Ino(2)] };
-        let page = partition().count_tree(&question);
+        let query = TreeQuery { dirs: vec![Ino(500), Ino(2)], from: 7, files: vec![Ino(501), Ino(2)] };
+        let page = partition().count_tree(&query);
         assert_eq!(page.sum, TreeSum { files: 1, dirs: 0, bytes: 10, stored: 8 });
         assert_eq!((page.dirs.len(), page.from), (0, 0));
     }

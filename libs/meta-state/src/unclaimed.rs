@@ -2,7 +2,7 @@
 //! files a new leader does not know yet. Not replicated.
 //!
 //! The leader cannot free them while such a mount is silent, and others may have made them large. They count
-//! towards no limit, so that a paused reader never gives a writer ENOSPC. Freeing needs an answer because the mount may
+//! towards no limit, so that a paused reader never gives a writer ENOSPC. Freeing needs a reply because the mount may
 //! have opened the file just before it went silent.
 
 use crate::Partition;
@@ -37,9 +37,9 @@ impl UnclaimedFiles {
             let accounts = [Limited::Volume, Limited::Tree(inode.project), user, group];
             for account in accounts {
                 let sum = self.sums.entry(account).or_default();
-                *sum = Amount { bytes: sum.bytes.saturating_add(inode.allocated), inodes: sum.inodes + 1 };
+                *sum = Amount { bytes: sum.bytes.saturating_add(inode.charged_bytes()), inodes: sum.inodes + 1 };
             }
-            self.files.insert(*ino, (inode.allocated, accounts));
+            self.files.insert(*ino, (inode.charged_bytes(), accounts));
         }
     }
 

@@ -1,5 +1,5 @@
-//! What a mount waits for, where other commands find it although no master answers, and without touching the mount: the
-//! client leaves it with keeper and supervisor.
+//! What a mount waits for. The client leaves this with keeper and supervisor, where other commands find it without
+//! touching the mount, even if no master responds.
 
 use crate::{
     counts::MountCounts,
@@ -22,7 +22,7 @@ use std::{
 const BYTES_MAX: usize = 16 * 1024;
 /// Most mounts that [`local_mounts`] returns.
 const MOUNTS_MAX: usize = 256;
-/// So many are asked at the same time. One whose processes are stopped takes some seconds, and is left out.
+/// So many are queried at the same time. One whose processes are stopped takes some seconds, and is left out.
 const ASKED_AT_ONCE: usize = 32;
 /// How long [`local_mounts`] takes at most: longer than one stopped mount.
 const ALL_MS: u64 = 6_000;
@@ -56,7 +56,7 @@ pub fn encode(faults: &[Fault]) -> Vec<u8> {
 /// That value while no client can start, because the journal after a parked one cannot be made.
 pub(crate) fn awaits_journal(state: &Path, error: &io::Error) -> Vec<u8> {
     let text = format!("the mount waits for free space for a new journal in {}: {error}", state.display());
-    encode(&[Fault { key: SPACE.into(), subject: String::new(), text, for_ms: 0 }])
+    encode(&[Fault { key: SPACE.into(), subject: String::new(), text, for_ms: 0, job: None }])
 }
 
 /// Faults as they are now. Lines of another form are skipped.
@@ -66,23 +66,23 @@ fn decode(bytes: &[u8]) -> Vec<Fault> {
         let mut words = line.splitn(4, '\t');
         let since: u64 = words.next()?.parse().ok()?;
         let (key, subject, text) = (words.next()?.into(), words.next()?.into(), words.next()?.into());
-        Some(Fault { key, subject, text, for_ms: now.saturating_sub(since) })
+        Some(Fault { key, subject, text, for_ms: now.saturating_sub(since), job: None })
     };
     text.lines().filter_map(fault).collect()
 }
 
-/// Mounts of this user that have a keeper. Asks their keepers and supervisors only.
+/// Mounts of this user that have a keeper. Queries their keepers and supervisors only.
 pub fn local_mounts() -> Vec<LocalMount> {
     let roots = runtime_roots().into_iter().filter_map(|root| std::fs::read_dir(root).ok());
     ask_all(roots.flatten().flatten().map(|entry| entry.path()).collect())
 }
 
-/// The newest mount of this user at `point`, if it has a keeper. Asks its keeper and supervisor only.
+/// The newest mount of this user at `point`, if it has a keeper. Queries its keeper and supervisor only.
 pub fn local_mount(point: &Path) -> Option<LocalMount> {
     look(&find(&untouched_point(point)).pop()?)
 }
 
-/// Mounts by their runtime directories. Those that do not answer hold up no other.
+/// Queries mounts by their runtime directories. Those that do not respond hold up no other.
 fn ask_all(runtimes: Vec<PathBuf>) -> Vec<LocalMount> {
     let (found, mounts) = mpsc::channel();
     let threads = runtimes.len().min(ASKED_AT_ONCE);
@@ -128,7 +128,7 @@ fn read(holder: &Channel) -> io::Result<Option<LocalMount>> {
 mod tests {
     use super::*;
     use crate::{
-        keeper::{ANSWER_MS, KeptItem, server},
+        keeper::{KeptItem, REPLY_MS, server},
         sys,
     };
     use std::os::fd::AsFd;
@@ -151,7 +151,7 @@ mod tests {
         ours.watch(own.as_fd(), own.as_fd(), None, &[]).unwrap(); // the hand-over is complete
         let begun = now_ms();
         assert_eq!(ask_all(runtimes), [LocalMount { spec: vec![7], phase: None, faults: None, counts }]);
-        assert!(now_ms() - begun < u64::from(ANSWER_MS) * 2, "one after the other");
+        assert!(now_ms() - begun < u64::from(REPLY_MS) * 2, "one after the other");
         drop(stopped);
         ours.end().unwrap();
         keeper.join().unwrap().unwrap();
@@ -164,6 +164,7 @@ mod tests {
             subject: subject.into(),
             text: text.into(),
             for_ms: 0,
+            job: None,
         };
         let all = [fault("partition 3", "it waits"), fault("", "two\nlines\tand a tab")];
         let mut back = decode(&encode(&all));

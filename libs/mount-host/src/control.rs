@@ -1,4 +1,4 @@
-//! What other commands ask of a running mount.
+//! The requests that other commands send to a running mount.
 
 use crate::{
     dirs::{self, journal},
@@ -79,7 +79,7 @@ pub fn processes(runtime: &Path) -> Processes {
     }
 }
 
-/// An item of this user's supervised mount at a mount point: see [`names`]. None also if no supervisor answers.
+/// An item of this user's supervised mount at a mount point: see [`names`]. None also if no supervisor responds.
 pub fn item(point: &Path, name: &str) -> Option<Vec<u8>> {
     Some(supervisor(&dirs::find(point).pop()?).ok()?.get(name).ok()??.bytes)
 }
@@ -126,7 +126,7 @@ pub enum Unmounted {
 }
 
 impl Unmounting {
-    /// Of the mount with this runtime directory; None when no supervisor answers.
+    /// Begins for the mount with this runtime directory; None when no supervisor responds.
     pub fn begin(runtime: &Path) -> Option<Unmounting> {
         let supervisor = supervisor(runtime).ok()?;
         let item = |name| supervisor.get(name).ok().flatten();

@@ -18,7 +18,7 @@ pub mod names {
     pub const RECOVERY: &str = "recovery";
     /// Session of the mount (written by the client).
     pub const SESSION: &str = "session";
-    /// What the masters granted the session, for a client that takes over while no master answers (written by the
+    /// What the masters granted the session, for a client that takes over while no master responds (written by the
     /// client; it holds secrets).
     pub const GRANT: &str = "grant";
     /// Addresses of the masters as they last named themselves, one on each line (written by the client).
@@ -67,9 +67,9 @@ pub const EXIT_PARK: i32 = 75;
 pub enum Phase {
     /// It has the journal and prepares.
     Starting,
-    /// It answers the kernel.
+    /// It serves the kernel.
     Serving,
-    /// It answers the kernel with errors until the unmount, because the mount cannot go on.
+    /// It replies to the kernel with errors until the unmount, because the mount cannot go on.
     Poisoned,
 }
 
@@ -122,7 +122,7 @@ impl ClientRecord {
 pub struct EndRecord {
     /// Bytes that are not in the store.
     pub unflushed: u64,
-    /// Whether the client answered with errors until the unmount; see [`Phase::Poisoned`].
+    /// Whether the client replied with errors until the unmount; see [`Phase::Poisoned`].
     pub poisoned: bool,
 }
 

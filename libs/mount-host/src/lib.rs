@@ -5,8 +5,9 @@
 //! - [`supervisor`]: the process that mounts, watches over the client and restarts it, also as a mount host.
 //! - [`mounter`]: the node plugin's side of a mount host: it mounts and hands over.
 //! - [`items`] are what they keep for each other, [`dirs`] where journals and sockets are, [`control`] and
-//!   [`condition`] what other commands ask of a mount, [`counts`] what its client counts, [`live`] what it tells at the
-//!   moment when it is asked.
+//!   [`condition`] what other commands request of a mount, [`counts`] what its client counts, [`live`] what it reports
+//!   at the moment of a query.
+//! - [`nfs_restart`]: the supervisor of an NFS mount, and [`end_signals`]: the signals that unmount.
 //! - [`sys`]: descriptors over sockets, and the other system calls that no crate wraps.
 //! - [`memory`]: how much of it a mount may use, and on what.
 //!
@@ -28,6 +29,7 @@ pub mod control;
 pub mod counts;
 #[cfg(target_os = "linux")]
 pub mod dirs;
+pub mod end_signals;
 #[cfg(target_os = "linux")]
 mod error;
 #[cfg(target_os = "linux")]
@@ -41,6 +43,7 @@ mod making;
 pub mod memory;
 #[cfg(target_os = "linux")]
 pub mod mounter;
+pub mod nfs_restart;
 pub mod point;
 #[cfg(target_os = "linux")]
 pub mod slot_file;

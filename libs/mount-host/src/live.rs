@@ -1,9 +1,9 @@
-//! What a client tells of its mount while it serves: its counts as they are now, and each call as it ends. And what it
-//! does for other commands: it fetches files into its disk cache.
+//! What a client reports about its mount while it serves: its current counts, and each call as it ends. The client also
+//! fetches files into its disk cache for other commands.
 //!
-//! The client listens in the mount's runtime directory, where only the mount's user and root come in. A connection asks
-//! one question. Versions may differ: lines that the client does not know are no part of a question, and what it does
-//! not tell is 0.
+//! The client listens in the mount's runtime directory, which only the mount's user and root can enter. A connection
+//! carries one query. Versions may differ: lines that the client does not know are no part of a query, and what it does
+//! not report is 0.
 
 use crate::{
     counts::MountCounts,
@@ -20,18 +20,18 @@ use std::{
     time::Duration,
 };
 
-/// Longest question.
-pub const QUESTION_BYTES_MAX: usize = 4096;
-/// Longest message of an answer: the longest call fits.
-const ANSWER_BYTES_MAX: usize = 32 << 10;
-/// Longest path in it. Of a longer one the end is told.
+/// Longest query.
+pub const QUERY_BYTES_MAX: usize = 4096;
+/// Longest message of a reply: the longest call fits.
+const REPLY_BYTES_MAX: usize = 32 << 10;
+/// Longest path in it. Of a longer one the end is reported.
 const PATH_BYTES_MAX: usize = 4096;
-/// How long a client may take for its first answer.
-const ANSWER_MS: u16 = 2_000;
-/// Most ranges in one question: each takes up to 63 bytes.
+/// How long a client may take for its first reply.
+const REPLY_MS: u16 = 2_000;
+/// Most ranges in one query: each takes up to 63 bytes.
 pub const WARM_RANGES_MAX: usize = 64;
 
-/// Which calls are told.
+/// Which calls are reported.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TraceFilter {
     /// Only those of this process, 0 = of all.
@@ -53,7 +53,7 @@ pub struct FileRange {
     pub bytes: Range<u64>,
 }
 
-/// What a client has done about [`LiveQuestion::Warm`].
+/// What a client has done about [`LiveQuery::Warm`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Warmed {
     /// Bytes that came from the object store.
@@ -84,32 +84,32 @@ impl Warmed {
         let mut numbers = numbers.split(' ').map(|n| n.parse().ok());
         let mut next = || numbers.next().flatten();
         let (fetched, failed, capacity) = (next()?, next()?, next()?);
-        let (staged, inline) = (next().unwrap_or(0), next().unwrap_or(0));
+        let (staged, inline) = (next()?, next()?);
         Some(Warmed { fetched, staged, inline, failed, capacity, trouble: trouble.to_owned() })
     }
 }
 
-/// What another command asks of a client.
+/// A query from another command to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LiveQuestion {
+pub enum LiveQuery {
     /// Its [`MountCounts`].
     Counts,
     /// Each call from now on, in [`TraceBatch`]es. The first one is empty and says that the client has begun.
     Trace(TraceFilter),
-    /// To fetch these into its disk cache, at most [`WARM_RANGES_MAX`]; answered with [`Warmed`] when that is done.
+    /// To fetch these into its disk cache, at most [`WARM_RANGES_MAX`]; the reply is [`Warmed`], when that is done.
     Warm(Vec<FileRange>),
 }
 
-impl LiveQuestion {
+impl LiveQuery {
     /// As a message.
     pub fn encode(&self) -> Vec<u8> {
         let filter = match self {
-            LiveQuestion::Counts => return b"counts\n".to_vec(),
-            LiveQuestion::Warm(ranges) => {
+            LiveQuery::Counts => return b"counts\n".to_vec(),
+            LiveQuery::Warm(ranges) => {
                 let line = |r: &FileRange| format!("{} {} {}\n", r.ino, r.bytes.start, r.bytes.end);
                 return format!("warm\n{}", ranges.iter().map(line).collect::<String>()).into_bytes();
             }
-            LiveQuestion::Trace(filter) => filter,
+            LiveQuery::Trace(filter) => filter,
         };
         let mut text = format!("trace\npid {}\nslower {}\n", filter.pid, filter.slower.as_nanos());
         if filter.failed {
@@ -120,12 +120,12 @@ impl LiveQuestion {
     }
 
     /// From a message; None = it is none of these.
-    pub fn decode(bytes: &[u8]) -> Option<LiveQuestion> {
+    pub fn decode(bytes: &[u8]) -> Option<LiveQuery> {
         let text = std::str::from_utf8(bytes).ok()?;
         let mut lines = text.lines();
         match lines.next()? {
-            "counts" => return Some(LiveQuestion::Counts),
-            "warm" => return lines.map(file_range).collect::<Option<_>>().map(LiveQuestion::Warm),
+            "counts" => return Some(LiveQuery::Counts),
+            "warm" => return lines.map(file_range).collect::<Option<_>>().map(LiveQuery::Warm),
             "trace" => {}
             _ => return None,
         }
@@ -139,7 +139,7 @@ impl LiveQuestion {
                 _ => {}
             }
         }
-        Some(LiveQuestion::Trace(filter))
+        Some(LiveQuery::Trace(filter))
     }
 }
 
@@ -231,7 +231,7 @@ impl TraceBatch {
         for call in &self.calls {
             let mut one = Vec::new();
             call.put(&mut one);
-            if calls.len() + one.len() > ANSWER_BYTES_MAX / 2 {
+            if calls.len() + one.len() > REPLY_BYTES_MAX / 2 {
                 all.push([b"0\0".to_vec(), std::mem::take(&mut calls)].concat());
             }
             calls.extend(one);
@@ -249,9 +249,9 @@ impl TraceBatch {
     }
 }
 
-fn ask(point: &Path, question: &LiveQuestion) -> io::Result<OwnedFd> {
+fn ask(point: &Path, query: &LiveQuery) -> io::Result<OwnedFd> {
     let client = dirs::connect_client(point)?;
-    send(client.as_fd(), &question.encode(), &[])?;
+    send(client.as_fd(), &query.encode(), &[])?;
     Ok(client)
 }
 
@@ -266,19 +266,19 @@ fn message(client: &OwnedFd, buffer: &mut [u8], ms: u16) -> io::Result<Option<us
     }
 }
 
-/// What the client of the newest mount at `point` has counted until now. NotFound: no client of this user tells it.
+/// What the client of the newest mount at `point` has counted until now. NotFound: no client of this user reports it.
 pub fn counts(point: &Path) -> io::Result<MountCounts> {
-    let (client, mut buffer) = (ask(point, &LiveQuestion::Counts)?, vec![0; ANSWER_BYTES_MAX]);
-    let n = message(&client, &mut buffer, ANSWER_MS)?.ok_or(io::ErrorKind::TimedOut)?;
+    let (client, mut buffer) = (ask(point, &LiveQuery::Counts)?, vec![0; REPLY_BYTES_MAX]);
+    let n = message(&client, &mut buffer, REPLY_MS)?.ok_or(io::ErrorKind::TimedOut)?;
     Ok(MountCounts::decode(&buffer[..n]))
 }
 
 /// Has the client of a mount fetch these into its disk cache, and waits for it. At most [`WARM_RANGES_MAX`] ranges.
-/// Errors as in [`counts`]; the client that follows one that has ended may be asked the same again.
+/// Errors as in [`counts`]; the same query may be sent again to the client that follows one that has ended.
 pub fn warm(point: &Path, ranges: Vec<FileRange>) -> io::Result<Warmed> {
-    let (client, mut buffer) = (ask(point, &LiveQuestion::Warm(ranges))?, vec![0; ANSWER_BYTES_MAX]);
+    let (client, mut buffer) = (ask(point, &LiveQuery::Warm(ranges))?, vec![0; REPLY_BYTES_MAX]);
     loop {
-        if let Some(n) = message(&client, &mut buffer, ANSWER_MS)? {
+        if let Some(n) = message(&client, &mut buffer, REPLY_MS)? {
             return Warmed::decode(&buffer[..n]).ok_or_else(|| io::ErrorKind::InvalidData.into());
         }
     }
@@ -291,11 +291,11 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Begins with the newest mount at `point`. When this returns, each call is told. NotFound: as in [`counts`].
+    /// Begins with the newest mount at `point`. When this returns, each call is reported. NotFound: as in [`counts`].
     pub fn begin(point: &Path, filter: TraceFilter) -> io::Result<Trace> {
-        let client = ask(point, &LiveQuestion::Trace(filter))?;
-        let mut trace = Trace { client, buffer: vec![0; ANSWER_BYTES_MAX] };
-        trace.next(ANSWER_MS)?.ok_or(io::ErrorKind::TimedOut)?;
+        let client = ask(point, &LiveQuery::Trace(filter))?;
+        let mut trace = Trace { client, buffer: vec![0; REPLY_BYTES_MAX] };
+        trace.next(REPLY_MS)?.ok_or(io::ErrorKind::TimedOut)?;
         Ok(trace)
     }
 
@@ -327,36 +327,32 @@ mod tests {
     }
 
     #[test]
-    fn questions_come_back_and_strange_ones_are_refused() {
+    fn queries_come_back_and_strange_ones_are_refused() {
         let filter = TraceFilter {
             pid: 70,
             calls: vec!["read".into(), "write".into()],
             slower: Duration::from_micros(1500),
             failed: true,
         };
-        for question in
-            [LiveQuestion::Counts, LiveQuestion::Trace(TraceFilter::default()), LiveQuestion::Trace(filter.clone())]
-        {
-            assert_eq!(LiveQuestion::decode(&question.encode()), Some(question));
+        for query in [LiveQuery::Counts, LiveQuery::Trace(TraceFilter::default()), LiveQuery::Trace(filter.clone())] {
+            assert_eq!(LiveQuery::decode(&query.encode()), Some(query));
         }
         let range = |ino, start, end| FileRange { ino, bytes: start..end };
         for ranges in [vec![], vec![range(u64::MAX, u64::MAX - 1, u64::MAX); WARM_RANGES_MAX], vec![range(7, 0, 4096)]]
         {
-            let question = LiveQuestion::Warm(ranges);
-            assert!(question.encode().len() <= QUESTION_BYTES_MAX);
-            assert_eq!(LiveQuestion::decode(&question.encode()), Some(question));
+            let query = LiveQuery::Warm(ranges);
+            assert!(query.encode().len() <= QUERY_BYTES_MAX);
+            assert_eq!(LiveQuery::decode(&query.encode()), Some(query));
         }
-        let newer = [&LiveQuestion::Trace(filter.clone()).encode()[..], b"color red\n"].concat();
-        assert_eq!(LiveQuestion::decode(&newer), Some(LiveQuestion::Trace(filter)));
+        let newer = [&LiveQuery::Trace(filter.clone()).encode()[..], b"color red\n"].concat();
+        assert_eq!(LiveQuery::decode(&newer), Some(LiveQuery::Trace(filter)));
         for strange in [&b""[..], b"\xff", b"end\n", b"trace\npid x\n", b"warm\n1 2\n", b"warm\n1 2 x\n"] {
-            assert_eq!(LiveQuestion::decode(strange), None);
+            assert_eq!(LiveQuery::decode(strange), None);
         }
     }
 
     #[test]
     fn what_was_fetched_comes_back() {
-        let of_earlier_client = Warmed { fetched: 1, failed: 2, capacity: 3, ..Warmed::default() };
-        assert_eq!(Warmed::decode(b"1 2 3\n"), Some(of_earlier_client));
         let all =
             Warmed { fetched: 5, staged: 6, inline: 7, failed: 1, capacity: u64::MAX, trouble: "no\nroom".into() };
         for warmed in [Warmed::default(), all] {
@@ -371,7 +367,7 @@ mod tests {
         let calls: Vec<TracedCall> = (0..5000).map(|n| call(n, format!("dir/{n}").into())).collect();
         let batch = TraceBatch { calls: [calls.clone(), vec![call(1, long)]].concat(), lost: 12 };
         let messages = batch.encode();
-        assert!(messages.len() > 1 && messages.iter().all(|m| m.len() <= ANSWER_BYTES_MAX));
+        assert!(messages.len() > 1 && messages.iter().all(|m| m.len() <= REPLY_BYTES_MAX));
         let back: Vec<TraceBatch> = messages.iter().map(|m| TraceBatch::decode(m)).collect();
         assert_eq!((back.iter().map(|b| b.lost).sum::<u64>(), back.last().map(|b| b.lost)), (12, Some(12)));
         let mut back: Vec<TracedCall> = back.into_iter().flat_map(|b| b.calls).collect();

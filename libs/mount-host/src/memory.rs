@@ -52,7 +52,7 @@ pub struct Budgets {
     pub inodes: u64,
     /// Index of the disk cache, and what waits to be written there.
     pub disk: u64,
-    /// Delegated directories, and changes in them of which partitions have yet to hear.
+    /// Delegated directories, and changes in them that partitions have yet to receive.
     pub delegations: u64,
     /// Replies that are cached under read leases.
     pub leased: u64,

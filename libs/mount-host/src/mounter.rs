@@ -274,7 +274,7 @@ mod tests {
         let holder = std::thread::spawn(move || {
             let (plugin, mut store) = (Channel::new(theirs), Store::default());
             for (message, mut fds) in std::iter::from_fn(|| plugin.receive().unwrap()).take(messages) {
-                store.answer(&message, &mut fds);
+                store.reply(&message, &mut fds);
                 plugin.send(&Message::Ok, &[]).unwrap();
             }
             store

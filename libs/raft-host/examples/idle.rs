@@ -1,4 +1,4 @@
-//! CPU that idle groups cost: no client proposes, the groups sleep, and only timers and the nodes' heartbeats run.
+//! CPU that idle groups cost: no client proposes, the groups hibernate, and only timers and the nodes' heartbeats run.
 //!
 //! `cargo run --release -p fusefs-raft-host --example idle -- [GROUPS] [REPLICAS] [SECONDS]` (default 1000 groups of 1
 //! replica, 20 s). All nodes live in this process, one real log each below target/bench-idle, on the in-memory network
@@ -25,7 +25,7 @@ use std::{
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// How long elections, and then falling asleep, may take before the measurement starts without the rest.
+/// How long elections, and then entering hibernation, may take before the measurement starts without the rest.
 const SETTLE: Duration = Duration::from_secs(60);
 
 struct Nothing;
@@ -87,7 +87,7 @@ fn member(node: u64) -> Member {
     Member { replica: ReplicaId(node), node: NodeId(u128::from(node)), addr: format!("n{node}") }
 }
 
-/// The replica that founds the group is first, so leaders are spread.
+/// The replica that bootstraps the group is first, so leaders are spread.
 fn spec(group: u64, node: u64, replicas: u64) -> GroupSpec {
     let members = (0..replicas).map(|i| member((group + i) % replicas + 1)).collect();
     GroupSpec { group: PartitionId(group), replica: ReplicaId(node), members, label: Bytes::new() }
@@ -114,9 +114,9 @@ fn census(hosts: &[Arc<Host<Nothing>>]) -> (usize, u64) {
     (statuses().filter(|s| s.ready).count(), statuses().filter(|s| s.ready).map(|s| s.term).sum())
 }
 
-/// Replicas that take their group for asleep.
-fn asleep(hosts: &[Arc<Host<Nothing>>]) -> usize {
-    hosts.iter().flat_map(|h| h.groups()).filter(|g| g.is_asleep()).count()
+/// Counts the replicas that consider their group to be hibernating.
+fn hibernating(hosts: &[Arc<Host<Nothing>>]) -> usize {
+    hosts.iter().flat_map(|h| h.groups()).filter(|g| g.is_hibernating()).count()
 }
 
 #[tokio::main]
@@ -147,10 +147,10 @@ async fn main() -> Result<(), Failure> {
         begun.elapsed()
     );
     let (all, settled) = ((groups * replicas) as usize, Instant::now());
-    while asleep(&hosts) < all && settled.elapsed() < SETTLE {
+    while hibernating(&hosts) < all && settled.elapsed() < SETTLE {
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    println!("{} of {all} replicas sleep after {:.1?}", asleep(&hosts), settled.elapsed());
+    println!("{} of {all} replicas sleep after {:.1?}", hibernating(&hosts), settled.elapsed());
     let (before, start, used) = (census(&hosts), Instant::now(), cpu()?);
     tokio::time::sleep(Duration::from_secs(seconds)).await;
     let (took, spent) = (start.elapsed(), cpu()? - used);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use fusefs_types::{
     ClusterId, NodeId, PartitionId, ReplicaId,
     cluster::Member,
-    hooks::{ForTests, Plant},
+    hooks::{ForTests, Injection},
 };
 use std::{io, sync::Arc, time::Duration};
 
@@ -19,14 +19,14 @@ pub struct LogPos {
     pub n: u32,
 }
 
-/// This replica must stop: its binary is too old, its disk failed, its state is damaged. The reason is for people.
+/// This replica must stop: its binary is too old, its disk failed, its state is damaged. The reason is for operators.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Stop(pub String);
 
 /// A deterministic state machine replicated by one group.
 pub trait Machine: Send + Sync + 'static {
-    /// Answer to one command.
+    /// The reply to one command.
     type Reply: Send + 'static;
     /// Whether its leaders call [`Group::promise_to_lead`](crate::Group::promise_to_lead). A replica that starts again
     /// then keeps what it may have promised: for 0.3 s it helps to elect no leader.
@@ -133,13 +133,13 @@ pub struct GroupStatus {
     pub stopped: Option<String>,
 }
 
-/// Why a command was not answered.
+/// Why a command got no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This replica does not lead: surely not executed. The leader, if known.
     #[error("not the leader")]
     NotLeader(Option<Member>),
-    /// No answer in time, leadership lost midway or queue lost: the outcome is unknown.
+    /// No reply came in time, leadership was lost midway or the queue was lost: the outcome is unknown.
     #[error("no quorum answered in time; the outcome is unknown")]
     Unavailable,
     /// Too many commands or reads wait: surely not executed.
@@ -156,13 +156,13 @@ pub enum ProposeError {
 /// Why the members of a group were not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// As for a command: this replica does not lead, or no quorum answered.
+    /// As for a command: this replica does not lead, or no quorum responded.
     #[error(transparent)]
     Group(#[from] ProposeError),
     /// They are not those of the given place in the log any more, or a change is under way.
     #[error("the members have changed, or are being changed")]
     Changed,
-    /// Not now; the reason is for people.
+    /// It is not possible now; the reason is for operators.
     #[error("{0}")]
     NotYet(String),
 }
@@ -201,7 +201,7 @@ pub struct Timers {
     pub node_heartbeat: Duration,
     /// A node that was silent for longer counts as dead.
     pub node_dead: Duration,
-    /// A leader silent for this long (plus up to half of it at random) is replaced although its node answers.
+    /// A leader silent for this long (plus up to half of it at random) is replaced although its node responds.
     pub leader_silent: Duration,
     /// How long a proposal or read barrier waits before Unavailable.
     pub propose: Duration,
@@ -220,9 +220,9 @@ impl Default for Timers {
     }
 }
 
-/// Bugs that the simulation plants on purpose, to see that its oracles notice them. All off in production.
+/// Bugs that the simulation injects to check that its oracles notice them. All are off in production.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Planted {
+pub struct Injected {
     /// A restarted leader resumes without an election (PROTOCOL 23).
     pub resume_leader: bool,
     /// Entries are acknowledged before they are on the disk.
@@ -236,16 +236,16 @@ pub struct Planted {
     /// A disk that is well again goes on being reported.
     pub disk_fault_stays: bool,
     /// A node that no peer reaches leads on.
-    pub leads_deaf: bool,
+    pub leads_unreachable: bool,
     /// What a replica without a vote promises counts for the leader's lease.
     pub learner_votes: bool,
-    /// A replica that joins a group founds it.
-    pub joiner_founds: bool,
-    /// Whether a voter may commit alone is told by the members at its start.
+    /// A replica that joins a group bootstraps it.
+    pub joiner_bootstraps: bool,
+    /// The members at a voter's start determine whether it may commit alone.
     pub first_voters: bool,
-    /// An order to change members is executed whatever they are by now.
-    pub late_orders: bool,
-    /// A leader that hands over answers reads under its lease until it hears of its successor.
+    /// A command to change the members is executed whatever they are by now.
+    pub late_commands: bool,
+    /// A leader that transfers leadership serves reads under its lease until it learns of its successor.
     pub keeps_lease: bool,
     /// A replica helps to elect the next leader before the time for which it has promised to lead is over.
     pub breaks_promise: bool,
@@ -255,19 +255,19 @@ pub struct Planted {
     pub takes_old_terms: bool,
 }
 
-impl Plant for Planted {
-    const NONE: &'static Planted = &Planted {
+impl Injection for Injected {
+    const NONE: &'static Injected = &Injected {
         resume_leader: false,
         ack_before_sync: false,
         lone_clock: false,
         clock_fault_stays: false,
         silent_disk: false,
         disk_fault_stays: false,
-        leads_deaf: false,
+        leads_unreachable: false,
         learner_votes: false,
-        joiner_founds: false,
+        joiner_bootstraps: false,
         first_voters: false,
-        late_orders: false,
+        late_commands: false,
         keeps_lease: false,
         breaks_promise: false,
         forgets_tombstones: false,
@@ -305,7 +305,7 @@ pub struct HostSettings {
     pub load_patience: Option<Duration>,
     /// For tests of the tests.
     #[doc(hidden)]
-    pub planted: ForTests<Planted>,
+    pub injected: ForTests<Injected>,
 }
 
 /// Default of [`HostSettings::cache_bytes`].
@@ -326,7 +326,7 @@ impl HostSettings {
             index_entries: fusefs_types::limits::LOG_INDEX_ENTRIES,
             move_bytes_per_s: 0,
             load_patience: None,
-            planted: ForTests::default(),
+            injected: ForTests::default(),
         }
     }
 
@@ -409,13 +409,13 @@ pub struct GroupStats {
     pub proposals: u64,
     /// Raft entries that carried them.
     pub entries: u64,
-    /// Appends that left while the follower had not answered the one before.
+    /// Appends that were sent before the follower had replied to the previous one.
     pub pipelined: u64,
-    /// Read barriers asked.
+    /// Read barriers that were requested.
     pub reads: u64,
-    /// ReadIndex rounds that answered them.
+    /// ReadIndex rounds that served them.
     pub read_rounds: u64,
-    /// Reads answered under the leader's lease, without a round.
+    /// Reads served under the leader's lease, without a round.
     pub lease_reads: u64,
     /// Checkpoints written.
     pub checkpoints: u64,

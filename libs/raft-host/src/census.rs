@@ -1,4 +1,4 @@
-//! What a node says about its replica of a group, and the roll: the disks with which the group was founded.
+//! What a node reports about its replica of a group, and the roll: the disks with which the group was bootstrapped.
 
 use crate::codec::{Bad, ByteReader};
 use bytes::{BufMut, Bytes};
@@ -24,7 +24,7 @@ pub(crate) enum ReplicaState {
     Empty,
     /// It was being refilled and is not done.
     Unfinished,
-    /// A member: the roll it was founded with (empty = none), and whether it leads.
+    /// A member: the roll it was bootstrapped with (empty = none), and whether it leads.
     Member { roll: Vec<DiskId>, leads: bool },
 }
 

@@ -1,8 +1,8 @@
-//! The time of day as the nodes agree on it. With each ping, a node asks what the peer's clock shows. A node whose own
-//! clock is off keeps the time of the others, reports the fault, and does not lead (`fitness.rs`).
+//! The time of day as the nodes agree on it. With each ping, a node queries the peer's clock. A node whose own clock is
+//! off keeps the time of the others, reports the fault, and does not lead (`fitness.rs`).
 //!
 //! A clock is known by its *epoch*: what it shows, less this node's boot time. An epoch stays the same while clocks
-//! run, so old answers go on telling what time it is, and a jump of the own clock shows at once.
+//! run, so old replies still give the current time, and a jump of the local clock shows at once.
 
 use fusefs_types::{Clock, NodeId};
 use parking_lot::{Mutex, RwLock};
@@ -15,16 +15,16 @@ use std::{
 const OFF_NS: i128 = 250_000_000;
 /// It is right again when it is nearer than this.
 const RIGHT_NS: i128 = 200_000_000;
-/// For so long a clock must have been wrong, or right again, before that counts: one late answer decides nothing.
+/// A clock must have been wrong, or right again, for this long before that counts: one late reply decides nothing.
 const LASTING_NS: u64 = 1_000_000_000;
-/// An answer grows less exact by one part in this: clocks drift.
+/// A reply grows less exact by one part in this, because clocks drift.
 const DRIFT_PART: u64 = 1_000;
 
 /// A peer's clock.
 #[derive(Clone, Copy)]
 struct PeerClock {
     epoch: i128,
-    /// How far the epoch may have been off when the answer came: half the round trip.
+    /// How far the epoch may have been off when the reply came: half the round trip.
     error: u64,
     /// When it came (boot ns).
     at: u64,
@@ -76,7 +76,7 @@ impl Clocks {
         Clocks { own, inner: Mutex::default(), middle: RwLock::new(None) }
     }
 
-    /// What the own clock shows, right or wrong: peers that ask get this time.
+    /// What the local clock shows, right or wrong: peers that query it get this time.
     pub(crate) fn own_ns(&self) -> u64 {
         self.own.wall_ns()
     }
@@ -151,7 +151,7 @@ impl Clock for Clocks {
 }
 
 impl ClockVerdict {
-    /// For people; None = nothing to say.
+    /// The text for operators; None = there is nothing to report.
     pub(crate) fn text(self) -> Option<String> {
         let span = |ns: i128| {
             let ms = ns.unsigned_abs() / 1_000_000;
@@ -208,7 +208,7 @@ mod tests {
             for _ in 0..10 {
                 let sent = self.own.0.fetch_add(trip as u64, Relaxed);
                 for (i, ahead) in ahead.iter().enumerate() {
-                    // The answer was written as late as possible: the worst case.
+                    // The reply was written as late as possible, which is the worst case.
                     let wall = BASE + sent as i64 + trip + ahead;
                     self.clocks.heard(NodeId(i as u128), wall as u64, sent);
                 }

@@ -106,7 +106,7 @@ impl RaftSnapshotBuilder<Types> for ErasedBuilder {
     }
 }
 
-/// Starts the Raft core of one replica. Its timers stand still while `asleep` is true.
+/// Starts the Raft core of one replica. Its timers stand still while `hibernating` is true.
 ///
 /// The future is boxed because the body of an `async fn` is compiled in the crate that awaits it.
 pub(crate) fn start_raft(
@@ -115,8 +115,8 @@ pub(crate) fn start_raft(
     network: Factory,
     store: LogStore,
     machine: Box<dyn DynStateMachine>,
-    asleep: watch::Receiver<bool>,
+    hibernating: watch::Receiver<bool>,
 ) -> BoxFuture<'static, Result<Raft, HostError>> {
     let raft = Raft::new(replica, config, network, store, ErasedMachine(machine));
-    runtime::resting(asleep, raft).map(|started| started.map_err(|e| HostError::Stopped(e.to_string()))).boxed()
+    runtime::resting(hibernating, raft).map(|started| started.map_err(|e| HostError::Stopped(e.to_string()))).boxed()
 }

@@ -10,9 +10,9 @@ pub enum Unfit {
     Clock,
     /// Its disk hangs or is full.
     Disk,
-    /// The program that runs the host asked for it, and only that program takes it back.
+    /// The program that runs the host requested it, and only that program takes it back.
     Asked,
-    /// The node is about to end. It hands its groups over one by one (`leave.rs`), so they do not fall silent.
+    /// The node is about to end. It transfers leadership group by group (`leave.rs`), so they do not fall silent.
     Leaving,
 }
 
@@ -36,7 +36,7 @@ impl Fitness {
         }
     }
 
-    /// The node hands its groups over by itself.
+    /// Whether the node transfers the leadership of its groups by itself.
     pub(crate) fn leaving(&self) -> bool {
         self.0.load(Ordering::Relaxed) & Unfit::Leaving.bit() != 0
     }

@@ -22,7 +22,7 @@ pub(crate) struct HardState {
     pub tombstone: bool,
     /// Its disk has lost something of this replica, which takes no part until its peers have refilled it.
     pub lost: bool,
-    /// It joined a group that existed: it never founds one, and begins with a checkpoint. See [`put_last`].
+    /// It joined a group that existed: it never bootstraps one, and begins with a checkpoint. See [`put_last`].
     pub joined: bool,
     pub vote: Option<Vote>,
     pub purged: Option<LogId>,
@@ -30,7 +30,7 @@ pub(crate) struct HardState {
 }
 
 /// Has the record of a replica that joined, or whose group has changed, name the others first. The earlier version
-/// drops the mark `joined`, and there a blank replica founds a group if its record names it first.
+/// drops the mark `joined`, and there a blank replica bootstraps a group if its record names it first.
 pub(crate) fn put_last(members: &mut [Member], own: ReplicaId) {
     members.sort_by_key(|m| m.replica == own);
 }

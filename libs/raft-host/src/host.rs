@@ -9,12 +9,12 @@ use crate::{
     fitness::{Fitness, Unfit},
     group::{Group, GroupParts},
     hard_state::{HardState, ReplicaKey},
+    hibernation_table::HibernationTable,
     log::Log,
     machine::{Cell, Sm},
-    naps::Naps,
     net::{
-        PeerAnswer, PeerBody, PeerHandler, PeerNet, PeerReply, PeerRequest,
-        group_wires::{Addresses, GroupWires},
+        PeerBody, PeerHandler, PeerNet, PeerReply, PeerReplyBody, PeerRequest,
+        group_links::{Addresses, GroupLinks},
         notices::Notices,
         raft_net::Factory,
         traffic::Traffic,
@@ -44,7 +44,7 @@ use tokio::{sync::watch, task::JoinHandle, time::Instant};
 
 /// Key of the fault that the node's clock is wrong.
 const CLOCK_FAULT: &str = "clock";
-/// Why a replica does not answer yet.
+/// Why a replica does not respond yet.
 pub(crate) const LOADING: &str = "it is being loaded";
 /// How long the groups have to stop in order.
 const STOP: Duration = Duration::from_secs(5);
@@ -81,10 +81,10 @@ pub struct Host<M: Machine> {
     pub(crate) largest: Arc<AtomicU64>,
     /// The disk had little room at the last look ([`Host::room`]).
     pub(crate) is_short: AtomicBool,
-    /// When each peer was last heard of.
+    /// When each peer was last in contact.
     pub(crate) seen: Mutex<BTreeMap<NodeId, Instant>>,
     pub(crate) reach: Reach,
-    pub(crate) naps: Arc<Naps>,
+    pub(crate) hibernation_table: Arc<HibernationTable>,
     problems: Problems,
     /// Replicas that do not run, and why.
     pub(crate) failed: RwLock<BTreeMap<PartitionId, (GroupSpec, String)>>,
@@ -179,7 +179,7 @@ impl<M: Machine> Host<M> {
             addresses: Arc::new(Addresses::default()),
             seen: Mutex::new(BTreeMap::new()),
             reach: Reach::default(),
-            naps: Arc::default(),
+            hibernation_table: Arc::default(),
             failed: RwLock::new(BTreeMap::new()),
             retries: Mutex::new(BTreeMap::new()),
             rebuilding: AtomicBool::new(false),
@@ -287,9 +287,9 @@ impl<M: Machine> Host<M> {
         let (s, make, d, log) = (spec.clone(), Arc::clone(&self.make), Arc::clone(&disk), self.log.clone());
         let problems = self.problems.clone();
         let cell = blocking(&disk, move || Cell::load(s, make, d, log, problems)).await??;
-        let planted = self.settings.planted;
-        let store = LogStore::new(self.log.clone(), key, spec.members.len()).plant(&planted);
-        let links = Arc::new(GroupWires {
+        let injected = self.settings.injected;
+        let store = LogStore::new(self.log.clone(), key, spec.members.len()).inject(&injected);
+        let links = Arc::new(GroupLinks {
             net: Arc::clone(&self.components.net),
             addresses: Arc::clone(&self.addresses),
             log: self.log.clone(),
@@ -307,15 +307,15 @@ impl<M: Machine> Host<M> {
             notices: Notices::default(),
             traffic: Traffic::default(),
             appended: Arc::clone(&store.appended),
-            ack_before_sync: planted.ack_before_sync.into(),
+            ack_before_sync: injected.ack_before_sync.into(),
         });
         let config = raft_config(&self.settings)?;
-        let asleep = watch::Sender::new(false);
+        let hibernating = watch::Sender::new(false);
         let (network, machine) = (Factory(Arc::clone(&links)), Box::new(Sm(Arc::clone(&cell))));
-        let raft = erased::start_raft(key.replica.0, config, network, store, machine, asleep.subscribe()).await?;
+        let raft = erased::start_raft(key.replica.0, config, network, store, machine, hibernating.subscribe()).await?;
         let joined = self.log.state(key).joined;
         let first = spec.members.first().is_some_and(|m| m.replica == spec.replica);
-        let founds = if joined { planted.joiner_founds } else { first };
+        let founds = if joined { injected.joiner_bootstraps } else { first };
         if founds && !unborn && !raft.is_initialized().await.unwrap_or(true) {
             let nodes: BTreeMap<u64, PeerNode> =
                 spec.members.iter().map(|m| (m.replica.0, PeerNode::from(m))).collect();
@@ -332,8 +332,8 @@ impl<M: Machine> Host<M> {
             settings: self.settings.clone(),
             fitness: Arc::clone(&self.fitness),
             largest: Arc::clone(&self.largest),
-            asleep,
-            naps: Arc::clone(&self.naps),
+            hibernating,
+            hibernation_table: Arc::clone(&self.hibernation_table),
             seed: self.components.rng.next_u64(),
             unborn,
             joined,
@@ -366,7 +366,7 @@ impl<M: Machine> Host<M> {
 
     /// Removes the data of a replica that does not run, and leaves a tombstone.
     pub(crate) async fn bury(&self, key: ReplicaKey) -> Result<(), HostError> {
-        let tombstone = !self.settings.planted.forgets_tombstones;
+        let tombstone = !self.settings.injected.forgets_tombstones;
         let lsn = self.log.update(key, |s| *s = HardState { tombstone, ..HardState::default() })?;
         self.log.flushed(lsn).await?;
         let disk = Arc::clone(&self.components.disk);
@@ -395,7 +395,7 @@ impl<M: Machine> Host<M> {
         self.failed.read().values().cloned().collect()
     }
 
-    /// Did this node answer lately? Nodes that share no group with this one count as alive.
+    /// Whether this node responded lately. Nodes that share no group with this one count as alive.
     #[must_use]
     pub fn node_alive(&self, node: NodeId) -> bool {
         let dead = self.settings.timers.node_dead;
@@ -408,7 +408,7 @@ impl<M: Machine> Host<M> {
         self.seen.lock().contains_key(&node)
     }
 
-    /// Where a node is reached, as told by [`Host::set_address`] or by the node itself.
+    /// Where a node is reached, as set by [`Host::set_address`] or reported by the node itself.
     #[must_use]
     pub fn address(&self, node: NodeId) -> Option<String> {
         self.addresses.0.lock().get(&node).cloned()
@@ -438,7 +438,7 @@ impl<M: Machine> Host<M> {
     }
 
     /// Stops all groups, writes out the log and releases the disk's threads. Proposals under way get Stopped. It waits
-    /// some seconds for a disk that does not answer. Then the disk stays locked until the process ends.
+    /// some seconds for a disk that does not respond. Then the disk stays locked until the process ends.
     pub async fn shutdown(&self) {
         self.abort_tasks();
         // A replica that waits for a full disk ends when the log does.
@@ -484,12 +484,12 @@ impl<M: Machine> Host<M> {
 
     /// Reports a wrong clock, and leads nothing with it.
     pub(crate) fn look_at_clock(&self, peers: &BTreeSet<NodeId>) {
-        let planted = self.settings.planted;
-        if planted.lone_clock {
+        let injected = self.settings.injected;
+        if injected.lone_clock {
             return;
         }
         let verdict = self.clocks.judge(peers);
-        if planted.clock_fault_stays && verdict == ClockVerdict::Right {
+        if injected.clock_fault_stays && verdict == ClockVerdict::Right {
             return;
         }
         self.fitness.note(Unfit::Clock, matches!(verdict, ClockVerdict::Wrong(_)));
@@ -504,19 +504,18 @@ impl<M: Machine> PeerHandler for Host<M> {
             *at = Instant::now();
         }
         match &request.body {
-            PeerBody::Ping => return PeerReply(PeerAnswer::Pong),
-            PeerBody::Time(sleepers) => return PeerReply(self.answer_heartbeat(from, sleepers)),
-            _ if self.is_loading(request.group) => return PeerReply(PeerAnswer::Refused(LOADING.into())),
+            PeerBody::Time(hibernating_groups) => return PeerReply(self.reply_to_heartbeat(from, hibernating_groups)),
+            _ if self.is_loading(request.group) => return PeerReply(PeerReplyBody::Refused(LOADING.into())),
             PeerBody::Census => return PeerReply(self.told_census(request.group, request.to)),
             _ => {}
         }
         let Some(group) = self.group(request.group) else {
             self.stray_calls.lock().note(request.to);
-            return PeerReply(PeerAnswer::Refused(format!("no replica of group {} here", request.group)));
+            return PeerReply(PeerReplyBody::Refused(format!("no replica of group {} here", request.group)));
         };
         if group.spec().replica != request.to {
             let here = group.spec().replica;
-            return PeerReply(PeerAnswer::Refused(format!("replica {} is not here, {here} is", request.to)));
+            return PeerReply(PeerReplyBody::Refused(format!("replica {} is not here, {here} is", request.to)));
         }
         if let PeerBody::Refill(to) = request.body {
             return PeerReply(group.refill(to).await);

@@ -1,7 +1,7 @@
 //! How replicas come to this node: as the first ones of a group, or as one more of a group that exists. And the record
 //! of who votes, which follows the group's log.
 //!
-//! A replica that joins is blank, has a number that was never used, and founds nothing, also after a restart. The
+//! A replica that joins is blank, has a number that was never used, and bootstraps nothing, even after a restart. The
 //! group's leader gives it the log and then a vote (`group/members.rs`).
 
 use crate::{
@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 const LABEL_BYTES_MAX: usize = 64 << 10;
 
 impl<M: Machine> Host<M> {
-    /// Creates this node's replica of a group, durably; the replica that is first in `members` founds the group.
+    /// Creates this node's replica of a group, durably; the replica that is first in `members` bootstraps the group.
     /// Repeating it is fine.
     ///
     /// # Errors

@@ -6,18 +6,19 @@ use futures::{StreamExt, stream};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
-/// Groups that are handed over at once.
+/// Groups whose leadership is transferred at once.
 const GROUPS_AT_ONCE: usize = 32;
-/// Tries for each group. The other voters may lack a few entries for a moment, or be slow to answer. A group that stays
+/// Tries for each group. The other voters may lack a few entries for a moment, or be slow to reply. A group that stays
 /// here costs an election, and its clients wait for that much longer than for another try.
 const TRIES: usize = 3;
 /// Pause after one that failed.
 const AGAIN: Duration = Duration::from_millis(100);
 
 impl<M: Machine> Host<M> {
-    /// Hands all groups over that this node leads, and takes none back: for a server that ends afterwards, and still
-    /// answers its peers now. Returns when no other voter takes one any more, or after `limit`.
-    pub async fn hand_over_all(&self, limit: Duration) {
+    /// Transfers the leadership of all groups that this node leads, and takes none back: for a server that ends
+    /// afterwards, and still responds to its peers now. Returns when no other voter takes one any more, or after
+    /// `limit`.
+    pub async fn transfer_leaders(&self, limit: Duration) {
         self.unfit(Unfit::Leaving, true);
         let mut tries: BTreeMap<PartitionId, usize> = BTreeMap::new();
         let all = async {
@@ -35,7 +36,7 @@ impl<M: Machine> Host<M> {
                 stream::iter(led)
                     .for_each_concurrent(GROUPS_AT_ONCE, |group| async move {
                         // A group that stays here loses its leader with the node, as if the node had died.
-                        if group.hand_over(None).await.is_err() && group.voters().len() > 1 {
+                        if group.transfer_leader(None).await.is_err() && group.voters().len() > 1 {
                             tokio::time::sleep_until(Instant::now() + AGAIN).await;
                         }
                     })

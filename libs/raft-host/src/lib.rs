@@ -9,23 +9,25 @@ mod api;
 #[cfg(feature = "test-hooks")]
 #[doc(hidden)]
 pub mod bench;
+mod bootstrap;
 mod census;
 mod checkpoint;
 mod clocks;
 mod codec;
+mod degraded;
 mod disk;
 mod erased;
 mod fitness;
-mod found;
 mod group;
 mod hard_state;
+mod hibernation_table;
 mod host;
 mod join;
 mod leave;
+mod links;
 mod load;
 mod log;
 mod machine;
-mod naps;
 mod net;
 mod pace;
 mod raft;
@@ -38,27 +40,25 @@ mod roster;
 mod runtime;
 mod schedule;
 mod seed;
-mod sick;
 mod store;
 mod superblock;
 mod tend;
 #[cfg(test)]
 mod tests;
-mod wires;
 
 pub use api::{
     ChangeError, Changes, DiskHealth, DiskRoom, Frozen, GroupSpec, GroupStats, GroupStatus, HostError, HostSettings,
-    LogPos, LogStats, Machine, MakeMachine, Planted, ProposeError, SYNC_ENDS, Stop, Timers,
+    Injected, LogPos, LogStats, Machine, MakeMachine, ProposeError, SYNC_ENDS, Stop, Timers,
 };
-pub use disk::{Disk, DiskFile, PLANTED_DISKS, RealDisk, close_aside};
+pub use bootstrap::{JoinMode, Standing};
+pub use disk::{Disk, DiskFile, INJECTED_DISKS, RealDisk, close_aside};
 #[cfg(any(test, feature = "test-hooks"))]
 pub use disk::{SimDisk, SimFault};
 pub use fitness::Unfit;
-pub use found::{JoinOrder, Standing};
 pub use group::Group;
 pub use host::{Host, HostComponents};
+pub use links::{EDGE_FAULT, TOKEN_FAULT};
 pub use net::{GrpcNet, GrpcServer, GrpcSettings, NetError, PeerHandler, PeerNet, PeerReply, PeerRequest, PeerService};
 #[cfg(any(test, feature = "test-hooks"))]
 pub use net::{MemNet, MemNetSettings};
 pub use superblock::Superblock;
-pub use wires::{EDGE_FAULT, TOKEN_FAULT};

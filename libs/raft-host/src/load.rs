@@ -55,7 +55,7 @@ impl<M: Machine> Host<M> {
     async fn start_all(&self, specs: Vec<GroupSpec>) {
         let start = |spec: GroupSpec| async move {
             match self.start(spec.clone(), false).await {
-                // A damaged one must neither ask its peers nor answer them before what it has lost is noted.
+                // A damaged one must neither query its peers nor reply to them before what it has lost is noted.
                 Ok(group) if self.log.damaged().iter().any(|(key, _)| key.group == spec.group) => {
                     if spec.members.len() > 1 && self.settings.load_patience.is_some() {
                         self.groups.write().remove(&spec.group);

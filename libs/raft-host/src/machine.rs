@@ -51,7 +51,7 @@ const CHECKPOINT: &str = "checkpoint";
 
 type Senders<R> = Vec<oneshot::Sender<Result<R, ProposeError>>>;
 
-/// The proposers of one batch. They get their answers exactly once; then `done` runs.
+/// The proposers of one batch. They get their replies exactly once; then `done` runs.
 pub(crate) struct Proposers<R> {
     senders: Mutex<Option<Senders<R>>>,
     done: Box<dyn Fn() + Send + Sync>,
@@ -62,15 +62,15 @@ impl<R: Send + 'static> Proposers<R> {
         Proposers { senders: Mutex::new(Some(senders)), done }
     }
 
-    /// Whether they still wait for their answers.
+    /// Whether they still wait for their replies.
     pub(crate) fn waiting(&self) -> bool {
         self.senders.lock().is_some()
     }
 
-    fn tell(&self, mut answers: impl Iterator<Item = Result<R, ProposeError>>) {
+    fn tell(&self, mut replies: impl Iterator<Item = Result<R, ProposeError>>) {
         let Some(senders) = self.senders.lock().take() else { return };
         for tx in senders {
-            let _ = tx.send(answers.next().unwrap_or(Err(ProposeError::Unavailable)));
+            let _ = tx.send(replies.next().unwrap_or(Err(ProposeError::Unavailable)));
         }
         (self.done)();
     }
@@ -219,7 +219,7 @@ impl<M: Machine> Cell<M> {
         });
     }
 
-    /// The state as of now or, while commands are applied, as it was before them: no caller has an answer to them yet.
+    /// The state as of now or, while commands are applied, as it was before them: no caller has a reply to them yet.
     pub(crate) fn read<T>(&self, f: impl FnOnce(&M) -> T) -> T {
         if let Some(machine) = self.machine.try_read() {
             return f(&machine);
@@ -248,7 +248,7 @@ impl<M: Machine> Cell<M> {
         Ok(count)
     }
 
-    /// Applies some entries under one exclusive lock; the proposers get their answers after it is released.
+    /// Applies some entries under one exclusive lock; the proposers get their replies after it is released.
     fn apply_slice(&self, entries: &mut VecDeque<LogEntry>) -> Result<(), StorageError> {
         let begun = Instant::now();
         let mut tell: Vec<(Arc<dyn Waiters>, Vec<M::Reply>)> = Vec::new();
@@ -284,7 +284,7 @@ impl<M: Machine> Cell<M> {
         self.apply_ns.fetch_add(took.as_nanos() as u64, Ordering::Relaxed);
         self.note_applied(applied);
         for (waiters, replies) in tell {
-            answer::<M>(waiters.as_ref(), replies);
+            reply::<M>(waiters.as_ref(), replies);
         }
         if let Some(announce) = announce {
             announce();
@@ -305,7 +305,7 @@ impl<M: Machine> Cell<M> {
         for (n, payload) in payloads.iter().enumerate() {
             let at = LogPos { term: id.leader_id.term, index: id.index, n: u32::try_from(n).unwrap_or(u32::MAX) };
             let apply = || {
-                panics::if_planted("apply-panics");
+                panics::if_injected("apply-panics");
                 machine.apply(at, payload)
             };
             // Every replica would panic at this entry after each restart, and take its node's other groups along.
@@ -337,7 +337,7 @@ impl<M: Machine> Cell<M> {
             }
             for entry in &mut entries {
                 if let EntryPayload::Normal(batch) = &mut entry.payload {
-                    batch.waiters = None; // clients hear of it when the group goes on
+                    batch.waiters = None; // clients learn of it when the group goes on
                 }
             }
             self.apply_all(entries).map_err(|e| damaged(e.to_string()))?;
@@ -407,7 +407,7 @@ impl<M: Machine> Cell<M> {
     }
 }
 
-fn answer<M: Machine>(waiters: &dyn Waiters, replies: Vec<M::Reply>) {
+fn reply<M: Machine>(waiters: &dyn Waiters, replies: Vec<M::Reply>) {
     if let Some(proposers) = waiters.as_any().downcast_ref::<Proposers<M::Reply>>() {
         proposers.tell(replies.into_iter().map(Ok));
     }

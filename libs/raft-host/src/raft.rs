@@ -30,7 +30,7 @@ pub(crate) type AppendReply = openraft::raft::AppendEntriesResponse<u64>;
 pub(crate) type VoteRequest = openraft::raft::VoteRequest<u64>;
 pub(crate) type VoteReply = openraft::raft::VoteResponse<u64>;
 pub(crate) type StorageError = openraft::StorageError<u64>;
-/// openraft's answer to an entry that was proposed.
+/// openraft's reply to an entry that was proposed.
 pub(crate) type WriteResult =
     Result<openraft::raft::ClientWriteResponse<Types>, openraft::error::ClientWriteError<u64, PeerNode>>;
 
@@ -123,7 +123,7 @@ impl fmt::Debug for Batch {
 
 /// The proposers of one batch, whatever their reply type.
 pub(crate) trait Waiters: Send + Sync + 'static {
-    /// Tells all that still wait.
+    /// Reports the error to all that still wait.
     fn fail(&self, error: ProposeError);
     /// For the downcast in `apply`.
     fn as_any(&self) -> &dyn Any;

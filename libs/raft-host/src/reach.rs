@@ -1,14 +1,14 @@
 //! Who reaches whom. A node whose own calls arrive while others' calls do not reach it (a firewall, a route that was
-//! lost) would lead on, and no client could ask it for anything. So every node tells its peers, with the answers to
-//! their heartbeats, for how long it has not reached them. A leader that no quorum of its group's voters reaches is
-//! deaf, and hands over.
+//! lost) would keep leading, and no client could send it a request. So every node reports to its peers, in the replies
+//! to their heartbeats, for how long it has not reached them. A leader that no quorum of its group's voters reaches is
+//! unreachable, and transfers leadership.
 
 use fusefs_types::{NodeId, ReplicaId, cluster::Member};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
-/// A peer that has not been reached for so long is cut off from here. Five heartbeats: lost packets are resent sooner.
+/// A peer not reached for this long is partitioned from this node. Five heartbeats: lost packets are resent sooner.
 const CUT: Duration = Duration::from_secs(1);
 /// What a peer said counts for so long.
 const FRESH: Duration = Duration::from_secs(2);
@@ -20,9 +20,9 @@ const KNOCKS_FAIL: Duration = Duration::from_secs(4);
 /// One peer.
 struct PeerReach {
     addr: String,
-    /// When the peer last answered a heartbeat of this node.
-    answered: Instant,
-    /// Since when there was no gap between those answers.
+    /// When the peer last replied to a heartbeat of this node.
+    replied: Instant,
+    /// Since when there was no gap between those replies.
     since: Instant,
     /// When a new connection was last tried, and when one last succeeded.
     knocked: Instant,
@@ -34,13 +34,13 @@ struct PeerReach {
 impl PeerReach {
     fn new(addr: String) -> PeerReach {
         let now = Instant::now();
-        PeerReach { addr, answered: now, since: now, knocked: now, opened: now, told: None }
+        PeerReach { addr, replied: now, since: now, knocked: now, opened: now, told: None }
     }
     fn unreached(&self) -> Duration {
-        self.answered.elapsed().max(self.opened.elapsed().saturating_sub(KNOCKS_FAIL))
+        self.replied.elapsed().max(self.opened.elapsed().saturating_sub(KNOCKS_FAIL))
     }
-    /// The peer does not reach this node, and said so lately. Right after an outage that cut both ways its first
-    /// answers tell of the time before, and do not count yet.
+    /// The peer does not reach this node, and reported so lately. Right after an outage in both directions its first
+    /// replies describe the time before, and do not count yet.
     fn is_cut_off(&self) -> bool {
         let said = self.told.is_some_and(|(at, unreached)| at.elapsed() < FRESH && unreached >= CUT);
         said && self.since.elapsed() >= CUT
@@ -66,14 +66,14 @@ impl Reach {
         gone
     }
 
-    /// A heartbeat was answered; `unreached` = for how long the peer has not reached this node.
-    pub(crate) fn answered(&self, node: NodeId, unreached: Duration) {
+    /// Notes the reply to a heartbeat; `unreached` = for how long the peer has not reached this node.
+    pub(crate) fn replied(&self, node: NodeId, unreached: Duration) {
         let now = Instant::now();
         if let Some(edge) = self.0.lock().get_mut(&node) {
-            if edge.answered.elapsed() >= CUT {
+            if edge.replied.elapsed() >= CUT {
                 edge.since = now;
             }
-            (edge.answered, edge.told) = (now, Some((now, unreached)));
+            (edge.replied, edge.told) = (now, Some((now, unreached)));
         }
     }
 
@@ -94,13 +94,13 @@ impl Reach {
         }
     }
 
-    /// Whether this node reaches the one at an address; strangers count as reached.
+    /// Whether this node reaches the one at an address; unknown nodes count as reached.
     pub(crate) fn reaches(&self, addr: &str) -> bool {
         let edges = self.0.lock();
         edges.values().find(|edge| edge.addr == addr).is_none_or(|edge| edge.unreached() < CUT)
     }
 
-    /// For how long this node has not reached a peer; zero for strangers.
+    /// For how long this node has not reached a peer; zero for unknown nodes.
     pub(crate) fn unreached(&self, node: NodeId) -> Duration {
         self.0.lock().get(&node).map_or(Duration::ZERO, PeerReach::unreached)
     }
@@ -147,7 +147,7 @@ mod tests {
         let member = |n| (NodeId(n), Member { replica: ReplicaId(1), node: NodeId(n), addr: format!("node{n}:1") });
         let (all, reach) = ((1..=3).map(member).collect(), Reach::default());
         assert!(reach.peers(&all).is_empty());
-        let tell = |unreached| reach.answered(NodeId(1), unreached);
+        let tell = |unreached| reach.replied(NodeId(1), unreached);
         tell(CUT);
         assert!(reach.cut_off().is_empty(), "the first word may be of an outage that is over");
         for _ in 0..5 {
@@ -172,7 +172,7 @@ mod tests {
         for _ in 0..10 {
             tokio::time::advance(KNOCK_EVERY).await;
             assert!(reach.knocks(NodeId(1)) && !reach.knocks(NodeId(1)));
-            reach.answered(NodeId(1), Duration::ZERO);
+            reach.replied(NodeId(1), Duration::ZERO);
         }
         assert!(reach.unreached(NodeId(1)) >= CUT);
         reach.opened(NodeId(1));

@@ -125,7 +125,7 @@ impl<M: Machine> Host<M> {
         (spec.replica, spec.members) = (to.replica, vec![member]);
         let lsn = self.log.update(to, |state| {
             *state = HardState {
-                // It never founds the group: the state is there.
+                // It never bootstraps the group: the state is there.
                 joined: true,
                 vote: Some(vote),
                 purged: Some(last),

@@ -2,8 +2,8 @@
 //!
 //! A replica of which a log record or the checkpoint is damaged may have forgotten a vote or an acknowledged entry, so
 //! it is no voter any more: the host writes that down (`HardState::lost`) before anything else. It comes back under the
-//! same number the way a lost disk does (`found.rs`, third way): a leader that a quorum without it confirms sends its
-//! state. No order is needed here: the old memory cannot come back, it is on this very disk.
+//! same number the way a lost disk does (`bootstrap.rs`, third way): a leader that a quorum without it confirms sends
+//! its state. No command is needed here: the old memory cannot come back, it is on this very disk.
 
 use crate::{
     api::{GroupSpec, HostError, Machine},

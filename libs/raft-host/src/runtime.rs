@@ -1,4 +1,4 @@
-//! openraft's runtime: tokio, with a timer that rests while its group sleeps (`docs/design/replication.md`).
+//! openraft's runtime: tokio, with a timer that pauses while its group hibernates (`docs/design/replication.md`).
 //!
 //! openraft has a task for each replica that ticks for ever, also when ticks are switched off. That task is the only
 //! caller of `sleep_until` in openraft 0.9, so this is where it can be held.
@@ -11,31 +11,31 @@ use tokio::{
 };
 
 tokio::task_local! {
-    /// Whether the group of this task sleeps.
-    static ASLEEP: Option<watch::Receiver<bool>>;
+    /// Whether the group of this task hibernates.
+    static HIBERNATING: Option<watch::Receiver<bool>>;
 }
 
-/// Does `work`. Timers of the tasks that openraft starts in it rest while `asleep` says so.
-pub(crate) fn resting<T>(asleep: watch::Receiver<bool>, work: impl Future<Output = T>) -> impl Future<Output = T> {
-    ASLEEP.scope(Some(asleep), work)
+/// Does `work`. Timers of the tasks that openraft starts in it rest while `hibernating` says so.
+pub(crate) fn resting<T>(hibernating: watch::Receiver<bool>, work: impl Future<Output = T>) -> impl Future<Output = T> {
+    HIBERNATING.scope(Some(hibernating), work)
 }
 
-fn asleep() -> Option<watch::Receiver<bool>> {
-    ASLEEP.try_with(Clone::clone).ok().flatten()
+fn hibernating() -> Option<watch::Receiver<bool>> {
+    HIBERNATING.try_with(Clone::clone).ok().flatten()
 }
 
 /// Waits for the first tick at which the group is awake. Ticks keep their pace: one at the very moment of waking would
 /// send a heartbeat ahead of the command that has woken the group.
-async fn tick(first: Instant, asleep: Option<watch::Receiver<bool>>) {
+async fn tick(first: Instant, hibernating: Option<watch::Receiver<bool>>) {
     let every = first.saturating_duration_since(Instant::now());
     sleep_until(first).await;
-    let Some(mut asleep) = asleep.filter(|asleep| *asleep.borrow()) else { return };
-    let _ = asleep.wait_for(|asleep| !*asleep).await; // without a sender the replica is gone
+    let Some(mut hibernating) = hibernating.filter(|hibernating| *hibernating.borrow()) else { return };
+    let _ = hibernating.wait_for(|hibernating| !*hibernating).await; // without a sender the replica is gone
     let passed = first.elapsed().as_nanos().checked_rem(every.as_nanos()).unwrap_or(0);
     sleep_until(Instant::now() + every.saturating_sub(Duration::from_nanos(passed as u64))).await;
 }
 
-/// See the module.
+/// The tokio runtime for openraft, with a timer that pauses while its group hibernates.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RestingRuntime;
 
@@ -56,7 +56,7 @@ impl AsyncRuntime for RestingRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        tokio::spawn(ASLEEP.scope(asleep(), future))
+        tokio::spawn(HIBERNATING.scope(hibernating(), future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -64,7 +64,7 @@ impl AsyncRuntime for RestingRuntime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        Box::pin(tick(deadline, asleep()))
+        Box::pin(tick(deadline, hibernating()))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
@@ -95,7 +95,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn ticks_rest_while_the_group_sleeps_and_go_on_at_their_pace() {
         const EVERY: Duration = Duration::from_millis(100);
-        let (asleep, begun) = (watch::Sender::new(false), Instant::now());
+        let (hibernating, begun) = (watch::Sender::new(false), Instant::now());
         let ticks = async move {
             let mut at = Vec::new();
             for _ in 0..4 {
@@ -105,10 +105,10 @@ mod tests {
             at
         };
         let mut task = None;
-        resting(asleep.subscribe(), async { task = Some(RestingRuntime::spawn(ticks)) }).await;
+        resting(hibernating.subscribe(), async { task = Some(RestingRuntime::spawn(ticks)) }).await;
         for (ms, sleeps) in [(150, true), (1_030, false)] {
             sleep_until(begun + Duration::from_millis(ms)).await;
-            asleep.send_replace(sleeps);
+            hibernating.send_replace(sleeps);
         }
         assert_eq!(task.unwrap().await.unwrap(), [100, 1_100, 1_200, 1_300]);
     }

@@ -1,13 +1,13 @@
 //! openraft's log storage on top of [`crate::log`].
 //!
 //! `append` returns before the entries are durable, so that a leader replicates while it syncs. They count only when
-//! they are: a follower's answer waits in [`crate::group`]'s handler, a leader's own copy counts only together with a
-//! follower's answer, which waits in [`crate::net::group_wires`] until the leader's disk or a quorum without it has
+//! they are: a follower's reply waits in [`crate::group`]'s handler, a leader's own copy counts only together with a
+//! follower's reply, which waits in [`crate::net::group_links`] until the leader's disk or a quorum without it has
 //! them. A voter that may commit alone waits here. Votes wait here too, and the log is written in order, so a vote
 //! covers all entries before it.
 
 use crate::{
-    api::Planted,
+    api::Injected,
     hard_state::{HardState, ReplicaKey},
     log::{Log, LogStopped},
     raft::{LogEntry, LogId, Membership, StorageError, Types, Vote},
@@ -51,7 +51,7 @@ struct KnownVoters {
     configs: Option<Vec<BTreeSet<u64>>>,
     /// How many there were when this replica was started.
     first: usize,
-    /// See [`Planted::first_voters`].
+    /// See [`Injected::first_voters`].
     only_first: ForTests<bool>,
 }
 
@@ -110,10 +110,10 @@ impl LogStore {
         self.voters.clone()
     }
 
-    /// See [`Planted`].
-    pub(crate) fn plant(mut self, planted: &Planted) -> Self {
-        self.resume_leader = planted.resume_leader.into();
-        self.voters.0.lock().only_first = planted.first_voters.into();
+    /// See [`Injected`].
+    pub(crate) fn inject(mut self, injected: &Injected) -> Self {
+        self.resume_leader = injected.resume_leader.into();
+        self.voters.0.lock().only_first = injected.first_voters.into();
         self
     }
 }

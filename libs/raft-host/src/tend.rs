@@ -1,5 +1,5 @@
 //! What a host does for its groups again and again: it looks after elections, checkpoints and failed replicas. Groups
-//! that sleep (PROTOCOL 25) need that less often.
+//! that hibernate (PROTOCOL 25) need that less often.
 
 use crate::{
     api::Machine,
@@ -19,9 +19,9 @@ const ELECTION_TICK: Duration = Duration::from_millis(50);
 const CHECKPOINT_TICK: Duration = Duration::from_millis(500);
 /// Failed replicas are looked after this often.
 const FAILURE_TICK: Duration = Duration::from_millis(250);
-/// Groups that sleep have their turn with each tenth of these ticks. For elections that is half a second, and only for
+/// Hibernating groups have their turn with each tenth of these ticks. For elections that is half a second, and only for
 /// followers that miss their leaders: these are awake before they have to campaign.
-const ASLEEP_TICKS: u32 = 10;
+const HIBERNATING_TICKS: u32 = 10;
 /// The replicas of a disk together keep as much log behind their checkpoints as one may have in front of its next: a
 /// restart reads all of it. None keeps more than if they were so many.
 const KEEPERS: u64 = 8;
@@ -35,7 +35,7 @@ fn every(time: Duration) -> Interval {
 impl<M: Machine> Host<M> {
     /// Groups that are awake, or `all`.
     pub(crate) fn to_tend(&self, all: bool) -> Vec<Group<M>> {
-        if all { self.groups() } else { self.naps.awake(&self.groups.read(), None) }
+        if all { self.groups() } else { self.hibernation_table.awake(&self.groups.read(), None) }
     }
 
     /// How many peers count as dead.
@@ -46,17 +46,17 @@ impl<M: Machine> Host<M> {
 
     pub(crate) async fn elections(weak: Weak<Self>) {
         let (mut tick, mut trouble) = (every(ELECTION_TICK), (0, false));
-        for n in (0..ASLEEP_TICKS).cycle() {
+        for n in (0..HIBERNATING_TICKS).cycle() {
             tick.tick().await;
             let Some(host) = weak.upgrade() else { return };
-            let cut_off = if host.settings.planted.leads_deaf { Vec::new() } else { host.reach.cut_off() };
+            let cut_off = if host.settings.injected.leads_unreachable { Vec::new() } else { host.reach.cut_off() };
             let is_unfit = !cut_off.is_empty() || !host.fitness.fit();
             let before = std::mem::replace(&mut trouble, (host.dead_peers(), is_unfit));
             // What concerns nodes concerns all of their groups at once.
             let groups = if is_unfit || trouble != before {
                 host.groups()
             } else {
-                host.naps.awake(&host.groups.read(), (n == 0).then_some(host.settings.timers.lease))
+                host.hibernation_table.awake(&host.groups.read(), (n == 0).then_some(host.settings.timers.lease))
             };
             for group in groups {
                 group.tend_election(&|node| host.node_alive(node), &cut_off);
@@ -66,14 +66,14 @@ impl<M: Machine> Host<M> {
 
     pub(crate) async fn checkpoints(weak: Weak<Self>) {
         let (mut tick, mut is_behind) = (every(CHECKPOINT_TICK), false);
-        for n in (0..ASLEEP_TICKS).cycle() {
+        for n in (0..HIBERNATING_TICKS).cycle() {
             tick.tick().await;
             let Some(host) = weak.upgrade() else { return };
             is_behind = host.tend_checkpoints(n == 0 || is_behind).await;
         }
     }
 
-    /// One round, also for groups that sleep if `all`. True: checkpoints are being written, and more may be wanted.
+    /// One round, also for hibernating groups if `all`. True: checkpoints are being written, and more may be wanted.
     async fn tend_checkpoints(&self, all: bool) -> bool {
         let (count, settings) = (self.groups.read().len().max(1), &self.settings);
         let crowded = self.log.held() > settings.index_entries;

@@ -8,7 +8,7 @@ use crate::{
     host::{Host, HostComponents},
     log::Log,
     machine::{Cell, Sm},
-    net::{MemNet, MemNetSettings, PeerAnswer, PeerBody, PeerHandler, PeerRequest, SnapshotChunk},
+    net::{MemNet, MemNetSettings, PeerBody, PeerHandler, PeerReplyBody, PeerRequest, SnapshotChunk},
     raft::{
         AppendReply, AppendRequest, LogEntry, Membership, PeerNode, SnapshotMeta, StorageError, Types, Vote, VoteReply,
         VoteRequest,
@@ -120,7 +120,7 @@ async fn open(disk: &SimDisk, node: u64) -> Arc<Host<Nothing>> {
     Host::open(settings, components, Arc::new(|_| Nothing)).await.unwrap()
 }
 
-async fn ask(host: &Arc<Host<Nothing>>, to: u64, body: PeerBody) -> PeerAnswer {
+async fn ask(host: &Arc<Host<Nothing>>, to: u64, body: PeerBody) -> PeerReplyBody {
     let request = PeerRequest { group: PartitionId(1), to: ReplicaId(to), body };
     host.handle(NodeId(1), request).await.0
 }
@@ -139,7 +139,7 @@ fn leader_entries() -> AppendRequest {
 async fn vote(host: &Arc<Host<Nothing>>) -> VoteReply {
     let request = VoteRequest::new(Vote::new(6, 3), Some(codec::log_id(5, 1)));
     match ask(host, 2, PeerBody::Vote(request)).await {
-        PeerAnswer::Vote(reply) => reply,
+        PeerReplyBody::Vote(reply) => reply,
         other => panic!("{other:?}"),
     }
 }
@@ -152,19 +152,19 @@ fn a_follower_that_restarts_inside_a_lease_keeps_its_promise() {
         let disk = SimDisk::new(Duration::from_micros(100));
         let host = open(&disk, 2).await;
         host.create_group(spec(2)).await.unwrap();
-        let answer = ask(&host, 2, PeerBody::Append(leader_entries())).await;
-        assert!(matches!(answer, PeerAnswer::Append(AppendReply::Success)), "{answer:?}");
+        let reply = ask(&host, 2, PeerBody::Append(leader_entries())).await;
+        assert!(matches!(reply, PeerReplyBody::Append(AppendReply::Success)), "{reply:?}");
         host.abort();
         let disk = disk.crash(1);
         let host = open(&disk, 2).await;
         pause(100).await;
         assert!(!vote(&host).await.vote_granted, "the vote lease was forgotten");
-        let question = crate::net::PreVote { term: 6, last_log: Some(codec::log_id(5, 1)) };
-        let answer = ask(&host, 2, PeerBody::PreVote(question.clone())).await;
-        assert!(matches!(answer, PeerAnswer::PreVote(false, _)), "{answer:?}");
+        let query = crate::net::PreVote { term: 6, last_log: Some(codec::log_id(5, 1)) };
+        let reply = ask(&host, 2, PeerBody::PreVote(query.clone())).await;
+        assert!(matches!(reply, PeerReplyBody::PreVote(false, _)), "{reply:?}");
         pause(600).await;
-        let answer = ask(&host, 2, PeerBody::PreVote(question)).await;
-        assert!(matches!(answer, PeerAnswer::PreVote(true, _)), "{answer:?}");
+        let reply = ask(&host, 2, PeerBody::PreVote(query)).await;
+        assert!(matches!(reply, PeerReplyBody::PreVote(true, _)), "{reply:?}");
         assert!(vote(&host).await.vote_granted);
         host.shutdown().await;
     });
@@ -173,20 +173,20 @@ fn a_follower_that_restarts_inside_a_lease_keeps_its_promise() {
 async fn order(host: &Arc<Host<Nothing>>, term: u64, last: u64) -> bool {
     let lead = crate::net::Lead { term, last: codec::log_id(5, last) };
     match ask(host, 2, PeerBody::Lead(lead)).await {
-        PeerAnswer::Lead(campaigns) => campaigns,
+        PeerReplyBody::Lead(campaigns) => campaigns,
         other => panic!("{other:?}"),
     }
 }
 
-/// A leader's order to take over counts in its term, and only while it has not gone on.
+/// A leader's request to take over counts in its term, and only while the leader has not gone on.
 /// Checks: PROTOCOL 24.
 #[test]
 fn a_late_order_to_take_over_deposes_no_leader() {
     run(async {
         let host = open(&SimDisk::new(Duration::from_micros(100)), 2).await;
         host.create_group(spec(2)).await.unwrap();
-        let answer = ask(&host, 2, PeerBody::Append(leader_entries())).await;
-        assert!(matches!(answer, PeerAnswer::Append(AppendReply::Success)), "{answer:?}");
+        let reply = ask(&host, 2, PeerBody::Append(leader_entries())).await;
+        assert!(matches!(reply, PeerReplyBody::Append(AppendReply::Success)), "{reply:?}");
         pause(10).await;
         assert!(!order(&host, 4, 1).await, "of a leader before");
         assert!(!order(&host, 5, 0).await, "the leader has gone on");
@@ -196,13 +196,13 @@ fn a_late_order_to_take_over_deposes_no_leader() {
             entries: Vec::new(),
             leader_commit: None,
         };
-        let answer = ask(&host, 2, PeerBody::Append(newer())).await;
-        assert!(matches!(answer, PeerAnswer::Append(AppendReply::Success)), "{answer:?}");
+        let reply = ask(&host, 2, PeerBody::Append(newer())).await;
+        assert!(matches!(reply, PeerReplyBody::Append(AppendReply::Success)), "{reply:?}");
         assert!(!order(&host, 5, 1).await, "another leader was elected, and has this replica's promise");
         pause(10).await;
         assert!(order(&host, 6, 1).await);
-        let answer = ask(&host, 2, PeerBody::Append(newer())).await;
-        assert!(matches!(answer, PeerAnswer::Append(AppendReply::HigherVote(_))), "{answer:?}");
+        let reply = ask(&host, 2, PeerBody::Append(newer())).await;
+        assert!(matches!(reply, PeerReplyBody::Append(AppendReply::HigherVote(_))), "{reply:?}");
         assert!(!order(&host, 6, 1).await, "the order came twice");
         host.shutdown().await;
     });
@@ -240,8 +240,8 @@ fn a_destroyed_replica_stays_destroyed() {
         assert!(host.groups().is_empty());
         let again = host.create_group(spec(2)).await;
         assert!(matches!(again, Err(crate::api::HostError::Destroyed(..))));
-        let answer = ask(&host, 2, PeerBody::Append(leader_entries())).await;
-        assert!(matches!(answer, PeerAnswer::Refused(_)), "{answer:?}");
+        let reply = ask(&host, 2, PeerBody::Append(leader_entries())).await;
+        assert!(matches!(reply, PeerReplyBody::Refused(_)), "{reply:?}");
         host.shutdown().await;
     });
 }
@@ -264,11 +264,11 @@ fn a_replica_that_joins_founds_nothing_and_begins_with_a_checkpoint() {
         assert_eq!((group.status().last_log, group.status().term), (0, 0), "it founded a group");
         assert_eq!(group.members().len(), 3);
         let leads = |request: AppendRequest| AppendRequest { vote: Vote::new_committed(5, 2), ..request };
-        let answer = ask(&host, 1, PeerBody::Append(leads(leader_entries()))).await;
-        assert!(matches!(&answer, PeerAnswer::Refused(why) if why.contains("checkpoint")), "{answer:?}");
+        let reply = ask(&host, 1, PeerBody::Append(leads(leader_entries()))).await;
+        assert!(matches!(&reply, PeerReplyBody::Refused(why) if why.contains("checkpoint")), "{reply:?}");
         let heartbeat = AppendRequest { entries: Vec::new(), ..leads(leader_entries()) };
-        let answer = ask(&host, 1, PeerBody::Append(heartbeat)).await;
-        assert!(matches!(answer, PeerAnswer::Append(AppendReply::Success)), "{answer:?}");
+        let reply = ask(&host, 1, PeerBody::Append(heartbeat)).await;
+        assert!(matches!(reply, PeerReplyBody::Append(AppendReply::Success)), "{reply:?}");
         host.shutdown().await;
     });
 }
@@ -306,11 +306,11 @@ fn a_copy_that_would_fill_the_disk_does_not_begin() {
         };
         // Beside the copy there must be room for a checkpoint that is half as large again, and for 64 MiB of log.
         disk.fault(SimFault::FullAfter(100 << 20));
-        let answer = begin(20 << 20).await;
-        assert!(matches!(&answer, PeerAnswer::Refused(why) if why.contains("no space")), "{answer:?}");
+        let reply = begin(20 << 20).await;
+        assert!(matches!(&reply, PeerReplyBody::Refused(why) if why.contains("no space")), "{reply:?}");
         assert!(group.refused_copy().is_some(), "the masters do not hear of it");
-        let answer = begin(10 << 20).await;
-        assert!(matches!(answer, PeerAnswer::SnapshotNext(0)), "{answer:?}");
+        let reply = begin(10 << 20).await;
+        assert!(matches!(reply, PeerReplyBody::SnapshotNext(0)), "{reply:?}");
         assert_eq!(group.refused_copy(), None);
         host.shutdown().await;
     });
@@ -330,13 +330,13 @@ fn a_copy_begins_anew_after_a_failed_sync() {
             let (vote, meta, crc) = (Vote::new_committed(5, 2), SnapshotMeta::default(), crc32c::crc32c(&data));
             ask(&host, 1, PeerBody::Snapshot(SnapshotChunk { vote, meta, total: 9 * CHUNK, offset, crc, data })).await
         };
-        assert!(matches!(send(0).await, PeerAnswer::SnapshotNext(CHUNK)));
+        assert!(matches!(send(0).await, PeerReplyBody::SnapshotNext(CHUNK)));
         disk.fault(SimFault::SyncFailsOnce);
-        let answer = send(CHUNK).await;
-        assert!(matches!(&answer, PeerAnswer::Refused(why) if why.contains("sync failed")), "{answer:?}");
-        let answer = send(CHUNK).await;
-        assert!(matches!(answer, PeerAnswer::SnapshotNext(0)), "{answer:?}");
-        assert!(matches!(send(0).await, PeerAnswer::SnapshotNext(CHUNK)));
+        let reply = send(CHUNK).await;
+        assert!(matches!(&reply, PeerReplyBody::Refused(why) if why.contains("sync failed")), "{reply:?}");
+        let reply = send(CHUNK).await;
+        assert!(matches!(reply, PeerReplyBody::SnapshotNext(0)), "{reply:?}");
+        assert!(matches!(send(0).await, PeerReplyBody::SnapshotNext(CHUNK)));
         host.shutdown().await;
     });
 }
@@ -353,11 +353,11 @@ fn a_copy_of_a_leader_before_does_not_disturb_the_present_one() {
             let (vote, crc) = (Vote::new_committed(term, 2), crc32c::crc32c(&data));
             ask(&host, 1, PeerBody::Snapshot(SnapshotChunk { vote, meta, total: 100, offset, crc, data })).await
         };
-        assert!(matches!(send(5, 0).await, PeerAnswer::SnapshotNext(4)));
-        assert!(matches!(send(6, 0).await, PeerAnswer::SnapshotNext(4)));
-        let answer = send(5, 4).await;
-        assert!(matches!(answer, PeerAnswer::SnapshotDone(vote) if vote == Vote::new_committed(6, 2)), "{answer:?}");
-        assert!(matches!(send(6, 4).await, PeerAnswer::SnapshotNext(8)));
+        assert!(matches!(send(5, 0).await, PeerReplyBody::SnapshotNext(4)));
+        assert!(matches!(send(6, 0).await, PeerReplyBody::SnapshotNext(4)));
+        let reply = send(5, 4).await;
+        assert!(matches!(reply, PeerReplyBody::SnapshotDone(vote) if vote == Vote::new_committed(6, 2)), "{reply:?}");
+        assert!(matches!(send(6, 4).await, PeerReplyBody::SnapshotNext(8)));
         host.shutdown().await;
     });
 }
@@ -488,8 +488,8 @@ fn a_lone_voter_waits_for_its_disk_whatever_it_was_created_with() {
         let mut request = leader_entries();
         request.entries[0].payload = EntryPayload::Membership(alone);
         request.leader_commit = Some(codec::log_id(5, 1));
-        let answer = ask(&host, 2, PeerBody::Append(request)).await;
-        assert!(matches!(answer, PeerAnswer::Append(AppendReply::Success)), "{answer:?}");
+        let reply = ask(&host, 2, PeerBody::Append(request)).await;
+        assert!(matches!(reply, PeerReplyBody::Append(AppendReply::Success)), "{reply:?}");
         host.abort();
         let disk = disk.kill();
         let host = open(&disk, 2).await;
@@ -502,8 +502,8 @@ fn a_lone_voter_waits_for_its_disk_whatever_it_was_created_with() {
         }
         assert_eq!(group.propose(Bytes::from_static(b"a")).await, Ok(()));
         disk.fault(SimFault::Slow(u32::MAX));
-        let answer = group.propose(Bytes::from_static(b"b")).await;
-        assert!(answer.is_err(), "acknowledged, and on no disk");
+        let reply = group.propose(Bytes::from_static(b"b")).await;
+        assert!(reply.is_err(), "acknowledged, and on no disk");
     });
 }
 

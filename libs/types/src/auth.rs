@@ -1,4 +1,4 @@
-//! Who may ask (PROTOCOL 50): the cluster token, and the secrets that a session's own RPCs carry.
+//! Authorization of requests (PROTOCOL 50): the cluster token, and the secrets that a session's own RPCs carry.
 //!
 //! A session's secret is `HMAC-SHA256(cluster token, "fusefs session v1" || session id || volume id)`. Every master and
 //! metanode holds the cluster token (a file), so each of them verifies a session's secret by itself; a client holds
@@ -37,7 +37,7 @@ const MOUNT_PREFIX: &str = "fusefs-mount-1.";
 /// How each access token begins.
 const ACCESS_PREFIX: &str = "fusefs-access-1.";
 
-/// The secret that all masters and metanodes (and people who administer the cluster) share.
+/// The secret that all masters and metanodes (and the cluster's administrators) share.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterToken(Bytes);
 
@@ -104,7 +104,7 @@ pub fn authenticate(token: Option<&ClusterToken>, envelope: &Envelope) -> Result
     Err(FsError::Unauthenticated)
 }
 
-/// Names a credential in logs and refusals: its kind, and a fingerprint by which people see whether two are the same.
+/// Names a credential in logs and refusals: its kind, and a fingerprint that shows users whether two are the same.
 /// The fingerprint has 16 bits: enough to tell two tokens apart, too few to test guesses by.
 pub fn describe(credential: &[u8]) -> String {
     let kind = match credential {
@@ -118,7 +118,7 @@ pub fn describe(credential: &[u8]) -> String {
     format!("{kind} {a:02x}{b:02x}")
 }
 
-/// What a server answers to a request without a valid credential: who refuses whose.
+/// A server's reply to a request without a valid credential. It names the server and the credential.
 pub fn refusal(server: &str, credential: &[u8]) -> String {
     format!(
         "no valid cluster token, session or mount token came with the request to {server}: it had {}; use the token \
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_token_and_the_own_secret_open_the_door() {
+    fn only_the_token_and_the_own_secret_are_admitted() {
         let token = ClusterToken::new(b"0123456789abcdef\n").unwrap();
         let (session, volume) = (SessionId(7), VolumeId(3));
         let with = |credential: Bytes, session, volume| {

@@ -1,5 +1,5 @@
-//! What `fusefs fsck` asks the partitions of a volume to compare them, and how it corrects what it finds
-//! (`docs/design/metadata.md`). `meta-state` answers, compares and corrects.
+//! The queries with which `fusefs fsck` compares the partitions of a volume, and the corrections for what it finds
+//! (`docs/design/metadata.md`). `meta-state` serves the queries, compares and corrects.
 
 use crate::{FileKind, Hlc, Ino, Name, SessionId};
 
@@ -17,7 +17,7 @@ pub struct NamePlace {
 pub struct InodePlace {
     /// Inode.
     pub ino: Ino,
-    /// What earlier answers have counted of it: a large directory takes several.
+    /// What earlier replies have counted of it: a large directory takes several.
     pub counted: CountedEntries,
 }
 
@@ -40,9 +40,9 @@ pub struct CountedEntries {
     pub version: u64,
 }
 
-/// A question to the leader of a partition. What an answer says was true at one moment.
+/// A query to the leader of a partition. The content of a reply was true at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CheckQuestion {
+pub enum CheckQuery {
     /// Running transactions, and free inode numbers.
     Marks,
     /// Inodes from this place on. With a list, which ascends: only those in it.
@@ -53,7 +53,7 @@ pub enum CheckQuestion {
     Sessions(SessionId),
 }
 
-/// A page of an answer.
+/// A page of a reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckPage<T, P> {
     /// What was asked for.
@@ -106,7 +106,7 @@ pub struct CheckedInode {
 pub struct CheckedName {
     /// Where it is.
     pub place: NamePlace,
-    /// The name itself, if the question had a list.
+    /// The name itself, if the query had a list.
     pub name: Option<Name>,
     /// Inode that it names.
     pub child: Ino,
@@ -114,9 +114,9 @@ pub struct CheckedName {
     pub kind: FileKind,
 }
 
-/// Answer to a [`CheckQuestion`].
+/// Reply to a [`CheckQuery`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CheckAnswer {
+pub enum CheckReply {
     /// Marks.
     Marks(CheckMarks),
     /// Inodes, in order.
@@ -127,14 +127,14 @@ pub enum CheckAnswer {
     Sessions(CheckPage<SessionId, SessionId>),
 }
 
-impl CheckAnswer {
+impl CheckReply {
     /// Records that the partition has looked at.
     pub fn looked(&self) -> u64 {
         match self {
-            CheckAnswer::Marks(_) => 1,
-            CheckAnswer::Inodes(page) => page.looked,
-            CheckAnswer::Names(page) => page.looked,
-            CheckAnswer::Sessions(page) => page.looked,
+            CheckReply::Marks(_) => 1,
+            CheckReply::Inodes(page) => page.looked,
+            CheckReply::Names(page) => page.looked,
+            CheckReply::Sessions(page) => page.looked,
         }
     }
 }

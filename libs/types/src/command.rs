@@ -1,6 +1,6 @@
 //! What the raft log of a partition holds.
 
-use crate::{Hlc, answered::AnsweredBatch, envelope::Caller, ops::Write, txn::Internal};
+use crate::{Hlc, envelope::Caller, ops::Write, txn::Internal, write_behind::WriteBehindBatch};
 
 /// One raft-log command of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +20,6 @@ pub enum Body {
     Client(Caller, Write),
     /// From masters and leaders: sessions, transactions, garbage, ranges.
     Internal(Internal),
-    /// Operations that a client has answered by itself. From feature level [`crate::ops::DELEGATION_LEVEL`] on.
-    Answered(AnsweredBatch),
+    /// Write-behind operations, which a client has acknowledged locally.
+    WriteBehind(WriteBehindBatch),
 }

@@ -1,5 +1,5 @@
-//! Doors to the outside world. Nothing below the edges reads a clock or entropy except through these traits, so that
-//! the seeded simulation can replace them (clippy.toml bans the raw calls).
+//! Interfaces to the outside world. Nothing below the edges reads a clock or entropy except through these traits, so
+//! that the seeded simulation can replace them (clippy.toml bans the raw calls).
 
 /// Wall and boot clocks.
 pub trait Clock: Send + Sync + 'static {

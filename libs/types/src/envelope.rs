@@ -1,4 +1,4 @@
-//! What surrounds every request and answer between our processes.
+//! What surrounds every request and reply between our processes.
 
 use crate::{
     FsError, Hlc, Token,
@@ -40,13 +40,13 @@ pub struct Envelope {
     /// `host:port` of the metanode that the sender cannot reach; empty = none. Another metanode passes the request on
     /// to it, one hop. A replica passes it on only to the leader that it follows, and otherwise names that leader.
     pub relay: String,
-    /// The sender reaches no master: the answer should prove that the session lives ([`ReplyHead::lease_ms`]).
+    /// The sender reaches no master, so the reply should prove that the session lives ([`ReplyHead::lease_ms`]).
     pub prove: bool,
     /// The sender's build.
     pub build: Build,
 }
 
-/// Who asks, and under which fence. Part of every client command.
+/// Who sends the request, and under which fence. Part of every client command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     /// Session.
@@ -86,11 +86,13 @@ pub struct ReplyHead {
     /// Generation of the newest partition map of the volume that the server knows, 0 = none.
     pub map_generation: u64,
     /// The session lives, unfenced: its lease lasts so many milliseconds from the moment at which the request was sent
-    /// (PROTOCOL 13). 0 = the answer says nothing about the session; it does only when the sender asks
+    /// (PROTOCOL 13). 0 = the reply says nothing about the session; it does only when the sender requests it
     /// ([`Envelope::prove`]).
     pub lease_ms: u32,
-    /// Feature level that each of the volume's partitions on the answering metanode has at least, 0 = not said.
+    /// Feature level that each of the volume's partitions on the replying metanode has at least, 0 = not reported.
     pub level: u32,
+    /// The metanode's time of day when it replied, 0 = not said.
+    pub time_ns: u64,
 }
 
 /// A reply of a metanode.
@@ -98,6 +100,6 @@ pub struct ReplyHead {
 pub struct Reply<T> {
     /// Clock and map.
     pub head: ReplyHead,
-    /// Answer or refusal.
+    /// Reply or refusal.
     pub result: Result<T, Refusal>,
 }

@@ -5,7 +5,7 @@ pub type FsResult<T> = Result<T, FsError>;
 
 macro_rules! fs_errors {
     ($($(#[$doc:meta])* $name:ident = $code:literal, $errno:expr, $text:literal;)*) => {
-        /// Why an operation failed. Small and `Copy`: code branches on it, people read [`FsError::text`].
+        /// Why an operation failed. Small and `Copy`: code branches on it, users read [`FsError::text`].
         ///
         /// The discriminant is the wire code (`proto` sends it); it never changes its meaning.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -19,9 +19,9 @@ macro_rules! fs_errors {
             pub fn code(self) -> u16 { self as u16 }
             /// Error of a wire code; an unknown code becomes [`FsError::Io`].
             pub fn from_code(code: u16) -> FsError { match code { $($code => FsError::$name,)* _ => FsError::Io } }
-            /// Linux errno that the client answers the kernel. The only mapping in the project.
+            /// Linux errno that the client returns to the kernel. The only mapping in the project.
             pub fn errno(self) -> i32 { match self { $(FsError::$name => $errno,)* } }
-            /// A sentence for people.
+            /// A human-readable sentence.
             pub fn text(self) -> &'static str { match self { $(FsError::$name => $text,)* } }
         }
     };
@@ -117,13 +117,13 @@ fs_errors! {
     ClockSkew = 1011, 5, "clock skew above the limit; fix the clock of the sender";
     /// Another cluster's node, disk or client.
     WrongCluster = 1012, 5, "this belongs to another cluster";
-    /// The receiver answered the message and forgot it long ago (below the acknowledgement floor).
+    /// The receiver replied to the message and forgot it long ago (below the acknowledgement floor).
     TooOld = 1013, 5, "the message is older than the acknowledgement floor";
     /// Inline budget is used up: put the bytes into an object and commit that.
     UseObject = 1014, 5, "inline budget exhausted; use an object";
     /// A checksum did not match.
     Corrupt = 1015, 5, "data failed its checksum";
-    /// The partition cannot take any more what this client has answered under a delegation.
+    /// The partition can no longer accept the write-behind operations of this client's delegation.
     DelegationLost = 1020, 5, "operations of this client were lost with its delegation";
 }
 

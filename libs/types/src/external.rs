@@ -4,8 +4,6 @@ use crate::{FsError, FsResult, Ino, Time, limits};
 use sha2::{Digest, Sha256};
 use std::fmt;
 
-/// Feature level from which a partition has imported files, and a client reads them.
-pub const IMPORT_LEVEL: u32 = 15;
 /// Longest key, ETag or version.
 pub const EXTERNAL_TEXT_MAX: usize = 1024;
 /// Files in one request or reply about external data.

@@ -1,6 +1,6 @@
-//! The door through which tests change the product: a process dies at a step that the test chose, or has a bug that the
-//! test's oracles must notice. Only builds with the feature `test-hooks` have it, and no release does. Without it
-//! [`HOOKS`] is false, and the compiler leaves out whatever depends on it.
+//! The hooks through which tests change the product: a process dies at a step that the test chose, or has a bug that
+//! the test's oracles must notice. Only builds with the feature `test-hooks` have them, and no release does. Without
+//! the feature [`HOOKS`] is false, and the compiler leaves out whatever depends on it.
 
 use std::{ffi::OsString, ops::Deref};
 
@@ -13,39 +13,39 @@ pub fn variable(name: &str) -> Option<OsString> {
     if HOOKS { std::env::var_os(name) } else { None }
 }
 
-/// Whether a test plants this bug in the process: `FUSEFS_PLANT` is a list of bugs with commas.
+/// Whether a test injects this bug into the process. `FUSEFS_PLANT` is a comma-separated list of bugs.
 #[inline(always)]
-pub fn planted(bug: &str) -> bool {
+pub fn injected(bug: &str) -> bool {
     HOOKS && variable("FUSEFS_PLANT").is_some_and(|list| list.to_string_lossy().split(',').any(|b| b == bug))
 }
 
 /// What a test can set in a value of the product.
-pub trait Plant: Copy + 'static {
-    /// Nothing is planted.
+pub trait Injection: Copy + 'static {
+    /// Nothing is injected.
     const NONE: &'static Self;
 }
 
-impl Plant for bool {
+impl Injection for bool {
     const NONE: &'static bool = &false;
 }
 
-/// A value that only tests set. Without the hooks it reads as [`Plant::NONE`], whatever was set.
+/// A value that only tests set. Without the hooks it reads as [`Injection::NONE`], whatever was set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForTests<T>(T);
 
-impl<T: Plant> From<T> for ForTests<T> {
+impl<T: Injection> From<T> for ForTests<T> {
     fn from(value: T) -> ForTests<T> {
         ForTests(value)
     }
 }
 
-impl<T: Plant> Default for ForTests<T> {
+impl<T: Injection> Default for ForTests<T> {
     fn default() -> ForTests<T> {
         ForTests(*T::NONE)
     }
 }
 
-impl<T: Plant> Deref for ForTests<T> {
+impl<T: Injection> Deref for ForTests<T> {
     type Target = T;
     #[inline]
     fn deref(&self) -> &T {
@@ -59,10 +59,10 @@ mod tests {
 
     /// `cargo test -p fusefs-types` builds without the hooks, `cargo test --workspace` with them.
     #[test]
-    fn a_build_without_the_hooks_ignores_what_is_planted() {
+    fn a_build_without_the_hooks_ignores_what_is_injected() {
         assert!(!*ForTests::<bool>::default());
         assert_eq!(*ForTests::from(true), HOOKS);
         assert_eq!(variable("PATH"), std::env::var_os("PATH").filter(|_| HOOKS));
-        assert!(!planted("nothing"));
+        assert!(!injected("nothing"));
     }
 }

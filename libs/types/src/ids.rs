@@ -110,7 +110,7 @@ pub enum Origin {
     Internal = 2,
 }
 
-/// Name of one mutation. A retry carries the same id; the stored reply answers it (exactly once).
+/// Name of one mutation. A retry carries the same id and gets the stored reply (exactly once).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct OpId {
     /// Kernel connection that asked.

@@ -4,10 +4,10 @@
 //! protobuf; the rules in `ARCHITECTURE.md` say what may depend on what.
 
 pub mod acl;
-pub mod answered;
 pub mod attr;
 pub mod auth;
 pub mod build;
+pub mod cause;
 pub mod check;
 pub mod cluster;
 pub mod command;
@@ -38,8 +38,10 @@ pub mod tree;
 pub mod txn;
 pub mod units;
 pub mod users;
+pub mod write_behind;
 
 pub use attr::{Attr, FileKind, Mode, Time};
+pub use cause::{Cause, Failure, StoreFault};
 pub use cluster::backup;
 pub use env::{Clock, Rng};
 pub use error::{FsError, FsResult};

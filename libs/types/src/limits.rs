@@ -14,6 +14,8 @@ pub const XATTR_CAPABILITY: &str = "security.capability";
 pub const XATTR_VALUE_MAX: usize = 64 << 10;
 /// All xattr names of one inode as listxattr returns them.
 pub const XATTR_LIST_MAX: usize = 64 << 10;
+/// All xattr names and values of one inode, apart from access control lists.
+pub const XATTR_BYTES_MAX: u64 = 1 << 20;
 /// Longest access control list: kernels read no more than a page of 4 KiB.
 pub const ACL_BYTES_MAX: usize = 4096;
 /// Largest link count of a file.
@@ -81,8 +83,8 @@ pub const LOCKS_PER_INODE_MAX: usize = 4096;
 pub const LOCK_WAITERS_MAX: usize = 64 << 10;
 /// Those for locks on one inode. More wait, too, but behind all of these, and find out by asking.
 pub const LOCK_WAITERS_PER_INODE_MAX: usize = 1024;
-/// Owners in one question about what they wait for, calls in its answer, and owners that each of these calls waits for.
-/// A circle over several partitions is found if one look at it meets no more than that.
+/// Owners in one query about what they wait for, calls in its reply, and owners that each of these calls waits for.
+/// A cycle across several partitions is found if one search for it meets no more than that.
 pub const LOCK_WAITS_MAX: usize = 64;
 /// Tombstones of ended sessions in one partition.
 pub const ENDED_SESSIONS_MAX: usize = 64 << 10;
@@ -91,58 +93,62 @@ pub const TXN_WINDOW_MAX: u64 = 4096;
 /// Acknowledged ranges in one envelope.
 pub const ACK_RANGES_MAX: usize = 256;
 /// Operations in one batch of a delegation. Its bytes are those of a command ([`COMMAND_BYTES_MAX`]).
-pub const ANSWERED_OPS_MAX: usize = 256;
+pub const WRITE_BEHIND_OPS_MAX: usize = 256;
 /// Pieces of files in all of them: the names of puts into the blob file have 16 bits for what one command brings.
-pub const ANSWERED_PIECES_MAX: usize = 4096;
+pub const WRITE_BEHIND_PIECES_MAX: usize = 4096;
 /// Files that a batch names as opened; it ends there.
-pub const ANSWERED_OPENED_MAX: usize = 4096;
-/// Answered operations of a mount that its partitions have not applied yet. With more, calls wait.
+pub const WRITE_BEHIND_OPENED_MAX: usize = 4096;
+/// Write-behind operations of a mount that its partitions have not applied yet. With more, calls wait.
 pub const PENDING_OPS_MAX: usize = 64 << 10;
-/// Directories in one question for empty ones. Its stored answer has about 150 bytes for each.
+/// Directories in one request for empty ones. Its stored reply has about 150 bytes for each.
 pub const DELEGATE_EMPTY_MAX: usize = 64;
 /// Values that say what a write-behind operation found.
-pub const ANSWERED_FOUND_MAX: usize = 8;
+pub const WRITE_BEHIND_FOUND_MAX: usize = 8;
 /// Inode numbers that a delegation has for new inodes.
 pub const DELEGATED_INOS: u64 = 4096;
 /// It gets more when it has fewer than these.
 pub const DELEGATED_INOS_MIN: u64 = 2048;
-/// A delegate answers by itself for so long after it has sent the last request that its partition has answered. The
-/// rest of [`REVOKE_AFTER_MS`] is for clocks that differ, and for what the delegate's kernel still believes.
+/// A delegate acknowledges operations locally for so long after it has sent the last request that its partition has
+/// replied to. That is far less than the silence after which it can be evicted.
 pub const SHADOW_TRUST_MS: u64 = 6_000;
 /// Pause after which it says that it lives, if it has nothing else to send.
 pub const DELEGATION_RENEW_MS: u64 = 2_000;
-/// Shortest silence after which a delegation may be revoked: the delegate no longer trusts its shadow.
-pub const REVOKE_AFTER_MS: u64 = 10_000;
-/// Default silence after which it is revoked. The delegate may hold acknowledged changes that a revocation puts at
-/// risk, so this outlasts a restart, a failover and kubelet's longest back-off.
+/// Default time for which a stopped client on a living machine is not evicted. It outlasts a restart, a failover and
+/// kubelet's longest back-off.
 pub const DELEGATION_TIMEOUT_MS: u64 = 600_000;
-/// Pause before a delegate is asked for the same directory again.
-pub const CALL_BACK_EVERY_MS: u64 = 250;
-/// Directories in one such question; with more, it is for all.
-pub const CALL_BACK_DIRS_MAX: usize = 256;
-/// Delegations and directories that a leader remembers for that. What it forgets is asked for again.
-pub const CALL_BACKS_MAX: usize = 64 << 10;
+/// The lowest setting of that time.
+pub const DELEGATION_TIMEOUT_MS_MIN: u64 = 10_000;
+/// Pause before the same directory is recalled from a delegate again.
+pub const RECALL_EVERY_MS: u64 = 250;
+/// Directories in one recall; with more, the recall is for all.
+pub const RECALL_DIRS_MAX: usize = 256;
+/// Delegations and directories that a leader remembers for that pause. What it forgets is recalled again.
+pub const RECALLS_MAX: usize = 64 << 10;
 /// Directories of a partition on whose names sessions have leases. Lookups in further ones get none.
 pub const LEASED_DIRS_MAX: usize = 16 << 10;
-/// For so long a directory gets no lease after a change has had to wait for one.
+/// Entries of a partition on which sessions have leases. Further ones get none.
+pub const LEASED_ENTRIES_MAX: usize = 64 << 10;
+/// Entries on which one mount has leases.
+pub const LEASED_ENTRIES_PER_MOUNT: usize = 256;
+/// For so long a directory or entry gets no lease after a change has had to wait for one.
 pub const NAME_LEASE_PAUSE_MS: u64 = 10_000;
-/// Replicas on one metanode: its heartbeat tells of each.
+/// Replicas on one metanode: its heartbeat reports each.
 pub const REPLICAS_PER_NODE_MAX: usize = 16 << 10;
 /// Problems that a check of a partition lists; one more line says how many are left out.
 pub const FSCK_PROBLEMS_MAX: usize = 1000;
-/// Inodes, names or sessions in one answer to the check of a volume, and inodes in one of its questions.
+/// Inodes, names or sessions in one reply to the check of a volume, and inodes in one of its queries.
 pub const CHECK_ROWS_MAX: usize = 64 << 10;
-/// Records that a partition looks at for one answer.
+/// Records that a partition looks at for one reply.
 pub const CHECK_LOOKS_MAX: u64 = 256 << 10;
-/// Bytes of names in one answer.
+/// Bytes of names in one reply.
 pub const CHECK_NAME_BYTES_MAX: usize = 2 << 20;
-/// Directories, and files, in one question about a tree.
+/// Directories, and files, in one query about a tree.
 pub const TREE_ASKED_MAX: usize = 64 << 10;
-/// Entries that a partition counts for one answer about a tree. Each adds at most one row to it.
+/// Entries that a partition counts for one reply about a tree. Each adds at most one row to it.
 pub const TREE_LOOKS_MAX: u64 = 128 << 10;
 /// Quotas of a volume: those of directories, and as many of users and groups.
 pub const QUOTAS_MAX: usize = 4096;
-/// Sessions in one answer about what they do.
+/// Sessions in one reply about what they do.
 pub const SESSION_LOADS_MAX: usize = 16 << 10;
 /// Entries in one readdir reply.
 pub const READDIR_ENTRIES_MAX: usize = 1024;
@@ -152,12 +158,12 @@ pub const ATIMES_MAX: usize = 1024;
 pub const EXTENTS_REPLY_MAX: usize = 4096;
 /// Inodes whose attributes are asked for along with another one's.
 pub const GETATTR_ALSO_MAX: usize = 64;
-/// Extents that the answer to an open brings: a small file has one, and each may be an inline put to be read.
+/// Extents in the reply to an open: a small file has one, and each may be an inline put to be read.
 pub const OPEN_EXTENTS_MAX: usize = 4;
-/// Removed names in one answer about the trash. As text they fit into an extended attribute, however long they are.
+/// Removed names in one reply about the trash. As text they fit into an extended attribute, however long they are.
 pub const TRASH_NAMES_MAX: usize = 128;
-/// Inline file bytes in one reply; the caller asks again from where the answer ends. This keeps a reply below the limit
-/// on messages.
+/// Inline file bytes in one reply; the caller requests the rest from where the reply ends. This keeps a reply below the
+/// limit on messages.
 pub const INLINE_REPLY_BYTES_MAX: u64 = 1 << 20;
 
 /// Largest gRPC message in bytes.
@@ -170,7 +176,7 @@ pub const PROPOSAL_BATCH_MAX: usize = 256;
 pub const PROPOSAL_BATCH_BYTES_MAX: usize = 1 << 20;
 /// Proposals waiting for one group.
 pub const PROPOSAL_QUEUE_MAX: usize = 4096;
-/// Reads of one group that wait until its leadership is confirmed; one round answers all of them.
+/// Reads of one group that wait until its leadership is confirmed; one round serves all of them.
 pub const READ_QUEUE_MAX: usize = 16 << 10;
 
 /// Log segment.

@@ -35,11 +35,25 @@ pub enum LockOp {
     Unlock,
 }
 
+/// What a [`SetLock`] says about the use of its file as shared memory (`docs/design/metadata.md`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum MemoryUse {
+    /// Nothing.
+    #[default]
+    Unknown,
+    /// The caller has found the file in use and asks for a shared lock, so it will not initialize the file.
+    Joins,
+    /// The session is about to write stores into a mapping back. The request changes no lock. Its reply is
+    /// `LockBlocked` with a lock of the session to which the file belongs as shared memory, or else `Locked`.
+    Stores,
+}
+
 /// Sets or removes a lock of one owner. Reply: [`crate::ops::WriteReply::Locked`] or
 /// [`crate::ops::WriteReply::LockBlocked`] (an outcome, stored like any other; the next attempt is another mutation).
 ///
 /// Repeating it is harmless: an owner never conflicts with itself. Errors: NotFound, Invalid (`start > end`, an end
-/// beyond [`LOCK_END`], a flock that is not the whole file), NoLocks.
+/// beyond [`LOCK_END`], a flock that is not the whole file), NoLocks (too many locks, or the caller would wait for
+/// another session's shared memory).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetLock {
     /// Inode.
@@ -58,6 +72,8 @@ pub struct SetLock {
     /// (`docs/design/metadata.md`). A flock that is being converted is dropped when the new one is not free, as
     /// in Linux; otherwise two owners that convert theirs would wait for each other for ever.
     pub wait: bool,
+    /// Evidence that the file serves as shared memory.
+    pub memory: MemoryUse,
 }
 
 /// Why a client asks which lock is in the way ([`crate::ops::Read::GetLock`]).
@@ -67,8 +83,8 @@ pub enum LockAsk {
     Once,
     /// A call waits. It has a place in the leader's queue for as long as it asks.
     Waits {
-        /// Set for a call that can be refused with Deadlock, F_SETLKW: the ticket of the last answer that it got, 0 =
-        /// it asks for the first time. So the leader knows that the call still waited when that answer arrived.
+        /// Set for a call that can be refused with Deadlock, F_SETLKW: the ticket of the last reply that it got, 0 =
+        /// this is its first request. So the leader knows that the call still waited when that reply arrived.
         ticket: Option<u64>,
     },
     /// The call has given up: its place is free.
@@ -83,8 +99,8 @@ pub enum LockAsk {
 pub struct LockTurn {
     /// Inode.
     pub ino: Ino,
-    /// Owner within the session. None: a metanode of an earlier version tells all that wait for a lock on the inode.
-    pub owner: Option<LockOwner>,
+    /// Owner within the session.
+    pub owner: LockOwner,
 }
 
 /// A lock that is held.
@@ -104,11 +120,19 @@ pub struct HeldLock {
     pub pid: u32,
 }
 
+impl HeldLock {
+    /// Whether its family, range and type exclude another owner's request.
+    pub fn excludes(&self, x: &SetLock) -> bool {
+        let overlaps = self.owner.space == x.owner.space && self.start <= x.end && self.end >= x.start;
+        overlaps && (self.write || x.op == LockOp::Write)
+    }
+}
+
 /// Who holds locks or waits for one: a session, and the owner within it.
 pub type LockHolder = (SessionId, LockOwner);
 
 /// A call that waits for a lock, as the leader of its partition knows it ([`crate::ops::Read::LockWaits`]). Only calls
-/// that can be refused with Deadlock are told.
+/// that can be refused with Deadlock are reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WaitingCall {
     /// Partition of the inode.
@@ -117,9 +141,9 @@ pub struct WaitingCall {
     pub ino: Ino,
     /// Who waits.
     pub waiter: LockHolder,
-    /// Ticket of the first answer that the call got. No other call in the partition has the same.
+    /// Ticket of the first reply that the call got. No other call in the partition has the same.
     pub first: u64,
-    /// Newest ticket that its client has shown: the call still waited when the answer with it arrived. 0 = none.
+    /// Newest ticket that its client has shown: the call still waited when the reply with it arrived. 0 = none.
     pub shown: u64,
     /// Newest ticket that the leader has given, to whatever call.
     pub given: u64,

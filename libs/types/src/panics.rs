@@ -53,10 +53,10 @@ impl<F: Future + Unpin> Future for Contained<F> {
     }
 }
 
-/// Panics if a test has planted this bug.
+/// Panics if a test has injected this bug.
 #[inline(always)] // so that a release does not have the bug's name
-pub fn if_planted(bug: &str) {
-    assert!(!crate::hooks::planted(bug), "injected by a test");
+pub fn if_injected(bug: &str) {
+    assert!(!crate::hooks::injected(bug), "injected by a test");
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! What a server or client knows to be wrong: a short list that it keeps while the faults last. A server shows it in
 //! its metrics, the masters collect all lists, and `fusefs status` prints one line per fault.
 
-use crate::Clock;
+use crate::{Cause, Clock};
 use std::{
     collections::BTreeMap,
     fmt,
@@ -18,18 +18,24 @@ pub const EDGE_METANODE: &str = "edge-metanode";
 pub const SPACE: &str = "space";
 /// Key: a metanode refuses growth for want of memory.
 pub const MEMORY: &str = "memory";
-/// Key: a mount has found out that no master answers.
-pub const MASTERS_AWAY: &str = "masters-away";
+/// Key: a mount has found out that no master responds.
+pub const MASTERS_UNREACHABLE: &str = "masters-away";
 /// Key: a mount whose session has ended waits until the descriptors that held locks are closed.
 pub const LOCKS_LOST: &str = "locks-lost";
-/// Key: a master reaches no majority of the masters. Only clients hear of it: a leading master has one.
+/// Key: a mount cannot continue, and fails every call until it is mounted again.
+pub const MOUNT_LOST: &str = "mount-lost";
+/// Key: a mount was refused a lock on another mount's shared memory. The subject is the holder's session.
+pub const SHARED_MEMORY: &str = "shared-memory";
+/// Key: a master reaches no majority of the masters. Only clients learn of it, because a leading master has a majority.
 pub const NO_QUORUM: &str = "no-quorum";
 /// Key: operations of a mount wait for metadata. The subject is the partition.
 pub const OPERATIONS_WAIT: &str = "waits";
 /// Key: a client does not return a directory that it has for itself, and others wait. The subject is the partition.
 pub const NOT_RETURNED: &str = "not-returned";
-/// What the line of a partition without a leader says. `fusefs status` looks for it.
-pub const FILES_WAIT: &str = "I/O is blocked";
+/// Key of a problem: a partition of a volume has no leader.
+pub const LEADERLESS: &str = "leaderless";
+/// Key of a problem: the deletion of a volume waits.
+pub const DELETING: &str = "deleting";
 /// Key: a server runs an earlier version than the others.
 pub const EARLIER_VERSION: &str = "version";
 /// Key: operators want what the masters cannot do now, such as more replicas than there are metanodes.
@@ -38,7 +44,7 @@ pub const WISH: &str = "wish";
 pub const LITTLE_ROOM: &str = "little-room";
 /// Key: a metanode keeps failing to pack inline data into objects. The subject is as for [`JOB`].
 pub const NOT_PACKED: &str = "not-packed";
-/// Key: a background job keeps failing. The subject names the job.
+/// Key: a background job keeps failing. [`Fault::job`] says which.
 pub const JOB: &str = "job";
 /// Key: a credential needs an operator's attention, and nothing fails for it yet.
 pub const CREDENTIAL: &str = "credential";
@@ -56,23 +62,59 @@ pub struct Fault {
     pub text: String,
     /// For how long, in milliseconds.
     pub for_ms: u64,
+    /// The background job that it stops.
+    pub job: Option<FailedJob>,
+}
+
+/// A background job that keeps failing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailedJob {
+    /// Its name in `status`, the log and metrics.
+    pub name: String,
+    /// Why it fails.
+    pub cause: Option<Cause>,
+}
+
+/// One line of the list of problems in `fusefs status`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Problem {
+    /// [`LEADERLESS`], [`DELETING`], the key of the fault that it shows, or empty.
+    pub key: String,
+    /// The name of a volume or metanode, if others may have the same problem.
+    pub subject: String,
+    /// The whole line.
+    pub text: String,
+}
+
+impl Problem {
+    /// A problem of a volume. Its line is the volume's name, directly followed by `rest`.
+    pub fn of_volume(key: &str, name: &str, rest: impl fmt::Display) -> Problem {
+        Problem { key: key.into(), subject: name.into(), text: format!("volume {name}{rest}") }
+    }
+}
+
+impl From<String> for Problem {
+    fn from(text: String) -> Problem {
+        Problem { text, ..Problem::default() }
+    }
 }
 
 impl Fault {
-    /// One line for people: `who: subject: text (for 35 s)`.
+    /// One human-readable line: `who: subject: text (for 35 s)`.
     pub fn line(&self, who: &str) -> String {
         let subject = if self.subject.is_empty() { String::new() } else { format!("{}: ", self.subject) };
         format!("{who}: {subject}{} (for {})", self.text, lasting(self.for_ms))
     }
     /// Whether it is worth knowing and no problem: `fusefs status` shows it, and its exit code does not tell of it.
     pub fn is_notice(&self) -> bool {
-        [EARLIER_VERSION, WISH, LITTLE_ROOM, CREDENTIAL].contains(&self.key.as_str())
+        [EARLIER_VERSION, WISH, LITTLE_ROOM, CREDENTIAL, SHARED_MEMORY].contains(&self.key.as_str())
     }
     /// Cuts what came from outside to the limits of this module.
     pub fn cut(mut self) -> Fault {
         for text in [&mut self.key, &mut self.subject, &mut self.text] {
             shorten(text);
         }
+        self.job.iter_mut().for_each(|job| shorten(&mut job.name));
         self
     }
 }
@@ -86,7 +128,32 @@ pub struct NodeFault {
     pub fault: Fault,
 }
 
-/// A span of time as people say it: seconds below two minutes, then minutes, then hours.
+/// The kinds of [`NodeFault::who`] that are treated differently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reporter<'a> {
+    /// A master.
+    Master,
+    /// The metanode at this address.
+    Metanode(&'a str),
+    /// A store.
+    Store,
+    /// Anything else.
+    Other,
+}
+
+impl NodeFault {
+    /// Decodes `who`, whose form is part of the protocol and of the JSON output.
+    pub fn reporter(&self) -> Reporter<'_> {
+        match self.who.split_once(' ') {
+            Some(("master", _)) => Reporter::Master,
+            Some(("metanode", addr)) => Reporter::Metanode(addr),
+            Some(("store", _)) => Reporter::Store,
+            _ => Reporter::Other,
+        }
+    }
+}
+
+/// A duration in human-readable form: seconds below two minutes, then minutes, then hours.
 pub fn lasting(ms: u64) -> String {
     match ms / 1000 {
         s @ 0..120 => format!("{s} s"),
@@ -105,6 +172,7 @@ fn shorten(text: &mut String) {
 struct ListedFault {
     text: String,
     since: u64,
+    job: Option<FailedJob>,
 }
 
 #[derive(Default)]
@@ -142,7 +210,11 @@ impl Problems {
     /// The fault `key` of `subject` lasts. A new text replaces the old one; the time of the first report stays. `text`
     /// says what is wrong and what to do, in one line of at most [`FAULT_TEXT_MAX`] bytes.
     pub fn set(&self, key: &'static str, subject: impl Into<String>, text: impl Into<String>) {
-        let (mut subject, mut text) = (subject.into(), text.into());
+        self.set_for_job(key, subject.into(), text.into(), None);
+    }
+
+    /// As [`Problems::set`], for a fault that may stop a job.
+    pub fn set_for_job(&self, key: &'static str, mut subject: String, mut text: String, job: Option<FailedJob>) {
         shorten(&mut subject);
         shorten(&mut text);
         let now = self.clock.boot_ns();
@@ -150,11 +222,11 @@ impl Problems {
         let full = inner.faults.len() >= FAULTS_MAX;
         let id = (key, subject);
         if let Some(entry) = inner.faults.get_mut(&id) {
-            entry.text = text;
+            (entry.text, entry.job) = (text, job);
         } else if full {
             inner.more.get_or_insert(now);
         } else {
-            inner.faults.insert(id, ListedFault { text, since: now });
+            inner.faults.insert(id, ListedFault { text, since: now, job });
         }
     }
 
@@ -186,8 +258,11 @@ impl Problems {
             subject: subject.into(),
             text: text.into(),
             for_ms: lasted(since),
+            job: None,
         };
-        let mut out: Vec<Fault> = inner.faults.iter().map(|((k, s), e)| fault(k, s, &e.text, e.since)).collect();
+        let listed =
+            inner.faults.iter().map(|((k, s), e)| Fault { job: e.job.clone(), ..fault(k, s, &e.text, e.since) });
+        let mut out: Vec<Fault> = listed.collect();
         if let Some(since) = inner.more {
             out.push(fault(MORE, "", "there are more faults than this list holds; see the server's log", since));
         }

@@ -1,14 +1,11 @@
 //! Quotas: limits of directory trees, and of what users and groups own (`docs/design/metadata.md`). The directory
-//! with the limit is the *top* of its tree, and all inodes in the tree have its number,
+//! with the limit is the *quota root* of its tree, and all inodes in the tree have its number,
 //! [`Attr::project`](crate::Attr::project).
 
 use crate::{Hlc, Ino, check::NamePlace};
 
-/// Bit of [`Attr::flags`](crate::Attr::flags): the directory is the top of a tree.
-pub const TREE_TOP: u32 = 1 << 29;
-
-/// Feature level from which on partitions count for users and groups.
-pub const OWNER_QUOTA_LEVEL: u32 = 8;
+/// Bit of [`Attr::flags`](crate::Attr::flags): the directory is a quota root.
+pub const QUOTA_ROOT: u32 = 1 << 29;
 
 /// Bytes and inodes: what is used, or what may be (0 = no limit).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,9 +21,9 @@ pub struct Amount {
 pub struct TreeQuota {
     /// Number of the tree: never 0, and never given to another one.
     pub project: u32,
-    /// Its top. Only the partition of the volume's root knows top and limit; `Ino(0)` = not known, or not limited any
-    /// more.
-    pub top: Ino,
+    /// Its quota root. Only the partition of the volume's root knows the quota root and the limit; `Ino(0)` = not
+    /// known, or not limited any more.
+    pub root_dir: Ino,
     /// Limit.
     pub limit: Amount,
     /// What its inodes use.
@@ -38,17 +35,17 @@ pub struct TreeQuota {
 impl TreeQuota {
     /// Adds what another partition knows of the same tree.
     pub fn add(&mut self, other: &TreeQuota) {
-        if other.top.0 != 0 {
-            (self.top, self.limit) = (other.top, other.limit);
+        if other.root_dir.0 != 0 {
+            (self.root_dir, self.limit) = (other.root_dir, other.limit);
         }
         self.used.bytes = self.used.bytes.saturating_add(other.used.bytes);
         self.used.inodes = self.used.inodes.saturating_add(other.used.inodes);
         self.unsorted = self.unsorted.saturating_add(other.unsorted);
     }
-    /// Joins the answers of all partitions, in the order of the trees' numbers.
-    pub fn sum(answers: impl IntoIterator<Item = TreeQuota>) -> Vec<TreeQuota> {
+    /// Joins the replies of all partitions, in the order of the trees' numbers.
+    pub fn sum(replies: impl IntoIterator<Item = TreeQuota>) -> Vec<TreeQuota> {
         let mut sums = std::collections::BTreeMap::new();
-        for tree in answers {
+        for tree in replies {
             let sum = sums.entry(tree.project).or_insert(TreeQuota { project: tree.project, ..TreeQuota::default() });
             sum.add(&tree);
         }
@@ -79,10 +76,10 @@ pub struct OwnerQuota {
 }
 
 impl OwnerQuota {
-    /// Joins the answers of all partitions, in the order of the owners.
-    pub fn sum(answers: impl IntoIterator<Item = OwnerQuota>) -> Vec<OwnerQuota> {
+    /// Joins the replies of all partitions, in the order of the owners.
+    pub fn sum(replies: impl IntoIterator<Item = OwnerQuota>) -> Vec<OwnerQuota> {
         let mut sums = std::collections::BTreeMap::new();
-        for part in answers {
+        for part in replies {
             let none = OwnerQuota { owner: part.owner, limit: None, used: Amount::default(), counting: false };
             let sum: &mut OwnerQuota = sums.entry(part.owner).or_insert(none);
             sum.limit = sum.limit.or(part.limit);
@@ -111,27 +108,26 @@ pub enum QuotaStep {
     /// Sets the limit of the tree below a directory, which gets a number with its first limit. None: it is not limited
     /// any more. For the partition of the volume's root.
     Limit {
-        /// Top.
-        top: Ino,
+        /// Quota root.
+        root_dir: Ino,
         /// Limit.
         limit: Option<Amount>,
     },
-    /// The directory becomes the top of this tree. Conflict while a transaction works in it. 0: it is no top any more,
-    /// and belongs to the tree around it as soon as its own directory is sorted.
-    Top {
+    /// The directory becomes the quota root of this tree. Conflict while a transaction works in it. 0: it is no longer
+    /// a quota root, and belongs to the tree around it as soon as its own directory is sorted.
+    RootDir {
         /// Directory.
-        top: Ino,
+        root_dir: Ino,
         /// Number of the tree.
         project: u32,
     },
-    /// The directory's entries are to be sorted: one of them is no top any more. Conflict while a transaction works in
-    /// the directory.
+    /// The directory's entries are to be sorted: one of them is no longer a quota root. Conflict while a transaction
+    /// works in the directory.
     Unsort {
         /// Directory.
         dir: Ino,
     },
-    /// Sets what a user or group may have. None: there is no limit any more. For the partition of the volume's root,
-    /// from feature level [`OWNER_QUOTA_LEVEL`] on.
+    /// Sets what a user or group may have. None: there is no limit any more. For the partition of the volume's root.
     Owner {
         /// Who. Root has no limit.
         owner: FileOwner,
@@ -153,7 +149,7 @@ mod tests {
     #[test]
     fn what_the_partitions_know_of_a_tree_adds_up() {
         let (limit, used) = (Amount { bytes: 100, inodes: 0 }, Amount { bytes: 7, inodes: 2 });
-        let root = TreeQuota { project: 5, top: Ino(9), limit, used, unsorted: 0 };
+        let root = TreeQuota { project: 5, root_dir: Ino(9), limit, used, unsorted: 0 };
         let other = TreeQuota { project: 5, used, unsorted: 3, ..TreeQuota::default() };
         let third = TreeQuota { project: 4, ..other };
         let sum = TreeQuota { used: Amount { bytes: 14, inodes: 4 }, unsorted: 3, ..root };

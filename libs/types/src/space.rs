@@ -1,4 +1,4 @@
-//! Space of volumes: what they may use, what they use, and what clients hear of it.
+//! Space of volumes: what they may use, what they use, and what is reported to clients about it.
 
 use bytes::Bytes;
 
@@ -13,6 +13,12 @@ pub struct LeaseGrant {
     pub space: Option<VolumeSpace>,
     /// The session's secret from now on, after a change of the cluster token. Empty = the one that it has.
     pub secret: Bytes,
+    /// The masters have not recorded the session's credential. The client should open the session again.
+    pub wants_token: bool,
+    /// [`crate::cluster::StoreRecord::upload_tag`] of the volume's store; empty from a master that does not say.
+    pub upload_tag: String,
+    /// The client should fetch the store's record even if it has that tag, to confirm that it has followed.
+    pub wants_store_access: bool,
 }
 
 /// Space of a volume as the masters last counted it, from the heartbeats of its partitions.
@@ -30,7 +36,7 @@ pub struct VolumeSpace {
 
 impl PartitionUsage {
     /// Bytes that count against a volume's capacity: each byte of a file once, wherever it is stored. Bytes that only
-    /// the trash keeps do not count, because it gives them up when the volume is nearly full.
+    /// the trash keeps do not count, because it gives them up when writes need the room.
     pub fn space(&self) -> u64 {
         self.bytes.saturating_sub(self.trash_bytes)
     }
@@ -45,7 +51,7 @@ impl PartitionUsage {
 pub struct PartitionUsage {
     /// Inodes including orphans.
     pub inodes: u64,
-    /// Bytes allocated by extents.
+    /// Bytes allocated by extents, and those of extended attributes.
     pub bytes: u64,
     /// Unpacked inline bytes.
     pub inline_bytes: u64,

@@ -6,7 +6,7 @@ use crate::{Ino, PartitionId, lock::LockTurn, ops::Envelope};
 /// `doubt` of a client that has too many files open for a list, or that knows of no lists.
 pub const NO_LIST: u64 = u64::MAX;
 
-/// What a metanode tells a client. Ids grow by one within a stream, from 1.
+/// An event that a metanode sends to a client. Ids grow by one within a stream, from 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerEvent {
     /// Number, acknowledged by [`ClientEvent::ack`].
@@ -21,10 +21,10 @@ pub enum ServerBody {
     /// First event: the stream is registered.
     Hello,
     /// The leader of a group asks which of these inodes the session holds open (PROTOCOL 22).
-    HoldersAsked {
+    HeldInodesQuery {
         /// Group.
         group: PartitionId,
-        /// Term of the asking leader; the answer repeats it.
+        /// Term of the querying leader; the reply repeats it.
         term: u64,
         /// Inodes.
         inos: Vec<Ino>,
@@ -34,9 +34,9 @@ pub enum ServerBody {
     OpenFilesAsked {
         /// Group.
         group: PartitionId,
-        /// Term of the asking leader; the answer repeats it.
+        /// Term of the querying leader; the reply repeats it.
         term: u64,
-        /// 0 at first, then `doubt` of the answer before.
+        /// 0 at first, then `doubt` of the previous reply.
         after: u64,
     },
     /// The partition map changed; refresh at least to this generation.
@@ -53,23 +53,23 @@ pub enum ServerBody {
         turns: Vec<LockTurn>,
     },
     /// Other sessions wait for directories that this one has for itself. The leader says it again while they wait.
-    CallBack(CallBack),
+    Recall(Recall),
 }
 
 /// The leader of a group asks a session to return directories.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CallBack {
+pub struct Recall {
     /// Group.
     pub group: PartitionId,
     /// Number of the delegation.
     pub delegation: u64,
-    /// Directories, at most [`crate::limits::CALL_BACK_DIRS_MAX`].
+    /// Directories, at most [`crate::limits::RECALL_DIRS_MAX`].
     pub dirs: Vec<Ino>,
     /// All directories of the delegation, not only these.
     pub all: bool,
 }
 
-/// What a client tells a metanode.
+/// An event that a client sends to a metanode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientEvent {
     /// First event of a stream: who speaks.
@@ -85,11 +85,11 @@ pub struct ClientEvent {
 pub enum ClientBody {
     /// Only the acknowledgement (and, first, the envelope).
     Nothing,
-    /// Answer to [`ServerBody::HoldersAsked`]: `held` is a subset of `asked`.
-    Holders {
+    /// Reply to [`ServerBody::HeldInodesQuery`]: `held` is a subset of `asked`.
+    HeldInodes {
         /// Group.
         group: PartitionId,
-        /// Term of the question.
+        /// Term of the query.
         term: u64,
         /// Inodes asked about.
         asked: Vec<Ino>,
@@ -98,11 +98,11 @@ pub enum ClientBody {
         /// As in [`crate::ops::Read::Close`].
         order: u64,
     },
-    /// Answer to [`ServerBody::OpenFilesAsked`].
+    /// Reply to [`ServerBody::OpenFilesAsked`].
     OpenFiles {
         /// Group.
         group: PartitionId,
-        /// Term of the question.
+        /// Term of the query.
         term: u64,
         /// As in [`crate::ops::Read::Close`].
         order: u64,

@@ -7,8 +7,6 @@
 use crate::{FileKind, FsError, FsResult, Hlc, Ino, Name, limits::TRASH_S, units};
 use std::{fmt, str::FromStr};
 
-/// Feature level of a partition from which on it has a trash.
-pub const TRASH_LEVEL: u32 = 5;
 /// Label of a volume: for so many seconds it keeps what is removed. Masters of every version keep labels.
 pub const TRASH_LABEL: &str = "fusefs.io/trash";
 /// The same as it was set later; 0 = it does so no more. The first label stays, so that a volume can be created again

@@ -1,11 +1,11 @@
-//! What `fusefs du` asks the partitions of a volume. Each counts what it has of a directory tree, and names what others
-//! have of it. `meta-state` answers, and the command puts the answers together.
+//! The queries of `fusefs du` to the partitions of a volume. Each partition counts what it has of a directory tree, and
+//! names what others have of it. `meta-state` serves the queries, and the command combines the replies.
 
 use crate::Ino;
 
-/// A question to the leader of a partition: what is in these directories and below them?
+/// A query to the leader of a partition for what is in these directories and below them.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct TreeQuestion {
+pub struct TreeQuery {
     /// Directories of this partition. The last one is counted first.
     pub dirs: Vec<Ino>,
     /// Readdir cookie from which on the last directory is counted, 0 = it was not begun.
@@ -48,14 +48,14 @@ pub struct LinkedFile {
     pub stored: u64,
 }
 
-/// Answer to a [`TreeQuestion`]: as much as one answer counts.
+/// Reply to a [`TreeQuery`]: as much as one reply counts.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct TreePage {
     /// What was counted.
     pub sum: TreeSum,
-    /// Directories of this partition that are left, in the order of a question.
+    /// Directories of this partition that are left, in the order that a query uses.
     pub dirs: Vec<Ino>,
-    /// As in the question.
+    /// As in the query.
     pub from: u64,
     /// Directories that other partitions have.
     pub dirs_elsewhere: Vec<Ino>,

@@ -55,7 +55,7 @@ pub enum TxnPart {
         replace: bool,
     },
     /// Name `name` in `parent` gets another inode in place of the one that it names (RENAME_EXCHANGE: one part for each
-    /// name). The answer to prepare tells what it names. From feature level 4 on.
+    /// name). The reply to prepare reports what it names. From feature level 4 on.
     Exchange {
         /// Directory; locked shared.
         parent: Ino,
@@ -160,7 +160,7 @@ pub enum TxnPart {
         directory: bool,
     },
     /// One more name, which the trash gives back. From feature level 5 on.
-    Recall {
+    Untrash {
         /// The removed name.
         id: RemovedId,
         /// User who asks for it.
@@ -186,15 +186,15 @@ impl TxnPart {
             | TxnPart::RemoveDirectory { ino }
             | TxnPart::Moved { ino, .. }
             | TxnPart::Discard { ino, .. } => (*ino).into(),
-            TxnPart::Recall { id, .. } => id.ino.into(),
+            TxnPart::Untrash { id, .. } => id.ino.into(),
         }
     }
 }
 
-/// What a participant answers to prepare, execute and finish.
+/// A participant's reply to prepare, execute and finish.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct PartReply {
-    /// The effect is durable here. False in the answer to prepare, and to an execute that could only be prepared
+    /// The effect is durable here. False in the reply to prepare, and to an execute that could only be prepared
     /// (the replaced inode lives elsewhere): then commit or abort must follow.
     pub done: bool,
     /// Existing entry under the name (Insert, Exchange), if any.
@@ -224,11 +224,11 @@ pub struct TxnMessage {
 /// Step of a [`TxnMessage`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TxnStep {
-    /// Check, lock, remember. Answer: PartReply or the error that aborts. Errors are remembered, too: a late duplicate
-    /// gets the same answer.
+    /// Check, lock, remember. Reply: PartReply or the error that aborts. Errors are remembered, too: a late duplicate
+    /// gets the same reply.
     Prepare(TxnPart),
     /// Prepare and commit in one: sent to the only remote participant when everything else is prepared, so that its
-    /// answer is the decision of the transaction.
+    /// reply is the decision of the transaction.
     Execute(TxnPart),
     /// Do it and unlock. Carries the part again, so that the message is self-contained for routing.
     Commit(TxnPart),
@@ -299,7 +299,7 @@ pub enum Internal {
         token: Token,
     },
     /// Ends the session: its orphans become free, later mutations are Stale at once. Each such command removes a batch
-    /// of its locks, pins and replies, and aborts its undecided transactions. The answer is Conflict (send it again)
+    /// of its locks, pins and replies, and aborts its undecided transactions. The reply is Conflict (send it again)
     /// until all of that is gone, so an OK means: nothing of this session changes this volume through this coordinator
     /// any more.
     EndSession {
@@ -317,13 +317,13 @@ pub enum Internal {
         /// Partition choice of the leader for a spilled inode: recorded, so a retry keeps it.
         spill_to: Option<RangeKey>,
     },
-    /// Coordinator: a participant answered prepare or execute of part `part`.
+    /// Coordinator: a participant replied to prepare or execute of part `part`.
     TxnPrepared {
         /// Transaction.
         txn: TxnId,
         /// Part.
         part: u32,
-        /// Answer.
+        /// The participant's reply.
         result: Result<PartReply, FsError>,
     },
     /// Coordinator: the leader's ancestry check (directory moves) found a new parent below its moved directory or not.
@@ -344,16 +344,16 @@ pub enum Internal {
     },
     /// Participant: a step of a coordinator's transaction.
     Txn(TxnMessage),
-    /// A session answered which orphans it holds open. Only in logs of earlier versions, as `FreeOrphans`.
+    /// A session reported which orphans it holds open. Only in logs of earlier versions, as `FreeOrphans`.
     Pin {
-        /// Who answered.
+        /// The session that replied.
         session: SessionId,
         /// Open there: pinned until released or the session ends.
         held: Vec<Ino>,
         /// Not open there (any more).
         released: Vec<Ino>,
     },
-    /// Free orphans about which every session that could hold them has logged an answer, or has ended. Only in logs of
+    /// Free orphans about which every session that could hold them has logged a reply, or has ended. Only in logs of
     /// earlier versions: [`Internal::FreeUnheld`] took its place.
     FreeOrphans {
         /// Inodes.
@@ -404,7 +404,7 @@ pub enum Internal {
         /// Map generation that contains it.
         generation: u64,
     },
-    /// Space credit that the master has lent to this partition, in total (PROTOCOL 35); `u64::MAX` = unlimited.
+    /// Space credit that the master has delegated to this partition, in total (PROTOCOL 35); `u64::MAX` = unlimited.
     Credit {
         /// Bytes of extents.
         bytes: u64,
@@ -435,7 +435,7 @@ pub enum Internal {
     SetTrash {
         /// Milliseconds.
         keep_ms: u64,
-        /// Map generation of the volume as of this order. After a newer one it is TooOld.
+        /// Map generation of the volume as of this command. After a newer one it is TooOld.
         generation: u64,
     },
     /// So much time has passed, as the leader of `term` has measured since it began or said so last: the trash gives up
@@ -454,8 +454,8 @@ pub enum Internal {
         /// Bytes allocated by inodes without another name.
         bytes: u64,
     },
-    /// The leader of `term` takes a delegation from a session that does not answer: others may change its directories
-    /// from now on. In another term the command does nothing. From feature level [`crate::ops::DELEGATION_LEVEL`] on.
+    /// The leader of `term` takes a delegation from a session that does not respond: others may change its directories
+    /// from now on. In another term the command does nothing.
     Revoke {
         /// Number of the delegation.
         delegation: u64,

@@ -1,4 +1,4 @@
-//! Sizes as people write and read them: `10GiB` is 10 x 2^30 bytes, `10GB` is 10^10 bytes. And times: `90d`.
+//! Sizes as users write and read them: `10GiB` is 10 x 2^30 bytes, `10GB` is 10^10 bytes. Also durations: `90d`.
 
 use crate::{FsError, FsResult};
 

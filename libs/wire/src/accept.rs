@@ -1,6 +1,9 @@
 //! Connections that a server's port takes.
 
-use crate::{WireStream, Wires};
+use crate::{
+    Networking, WireStream,
+    local_users::{OTHER_USER_HEADER, is_admitted},
+};
 use std::{io, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -12,17 +15,30 @@ use tokio_rustls::TlsAcceptor;
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 /// First byte of a connection that begins with a TLS handshake. No HTTP request begins so.
 const HANDSHAKE: u8 = 0x16;
-/// Orchestrators ask so whether a server is ready.
+/// Orchestrators check with this request whether a server is ready.
 const PROBE: &[u8] = b"GET /readyz";
 /// What a client reads that speaks plain text to a port that takes only TLS.
 const REFUSAL: &[u8] = b"HTTP/1.1 426 Upgrade Required\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n\
     this port speaks TLS: use https, with the ca.crt of the cluster and the server name fusefs\n";
 
-async fn refuse(mut tcp: TcpStream) -> io::Result<()> {
-    // What was sent is read, or closing would reset the connection under the answer.
+async fn refuse(mut tcp: TcpStream, response: &[u8]) -> io::Result<()> {
+    // What was sent is read, or closing would reset the connection before the reply is received.
     let _ = tcp.read(&mut [0; 4096]).await?;
-    tcp.write_all(REFUSAL).await?;
+    tcp.write_all(response).await?;
     tcp.shutdown().await
+}
+
+/// Returns the connection if it comes from this process' user or from root.
+async fn of_own_user(tcp: TcpStream) -> Option<TcpStream> {
+    let why = match is_admitted(&tcp).await {
+        Ok(true) => return Some(tcp),
+        Ok(false) => "this server has no token, so it serves only its own user and root".to_owned(),
+        Err(error) => format!("this server has no token, and cannot identify its callers: {error}"),
+    };
+    let head = "HTTP/1.1 403 Forbidden\r\ncontent-type: text/plain\r\nconnection: close";
+    let response = format!("{head}\r\n{OTHER_USER_HEADER}: 1\r\n\r\n{why}. Start it with --token-file\n");
+    let _ = tokio::time::timeout(HANDSHAKE_MAX, refuse(tcp, response.as_bytes())).await; // the client may be gone
+    None
 }
 
 /// How a connection begins.
@@ -30,7 +46,7 @@ async fn refuse(mut tcp: TcpStream) -> io::Result<()> {
 pub enum Opening {
     /// With a TLS handshake.
     Tls,
-    /// With a question whose answer is no secret.
+    /// With a query whose reply is no secret.
     Probe,
     /// With another request.
     Plain,
@@ -39,7 +55,7 @@ pub enum Opening {
 }
 
 impl Opening {
-    /// Most bytes that tell.
+    /// The most bytes that are needed to decide.
     pub const BYTES: usize = PROBE.len();
 
     /// By the first bytes. None = there must be more of them.
@@ -55,13 +71,14 @@ impl Opening {
     }
 }
 
-impl Wires {
+impl Networking {
     /// Begins a connection that this server's port has got. None = it is refused, or broke.
     pub async fn accept(&self, tcp: TcpStream, opening: Opening) -> Option<WireStream> {
+        let tcp = if self.0.is_private { of_own_user(tcp).await? } else { tcp };
         let (own, _) = self.0.own.get();
         let plain = match opening {
             Opening::Probe => true,
-            // Without a certificate the answer to a handshake is an error of HTTP: so the client sees that it is plain.
+            // Without a certificate the reply to a handshake is an HTTP error, so the client sees that it is plain.
             Opening::Tls => own.is_none() && self.0.takes_plain,
             Opening::Plain | Opening::Silent => self.0.takes_plain,
         };
@@ -69,10 +86,10 @@ impl Wires {
             return Some(WireStream::Plain(tcp));
         }
         if opening == Opening::Plain {
-            let _ = tokio::time::timeout(HANDSHAKE_MAX, refuse(tcp)).await; // the client may be gone
+            let _ = tokio::time::timeout(HANDSHAKE_MAX, refuse(tcp, REFUSAL)).await; // the client may be gone
             return None;
         }
-        // Without a usable certificate no client gets in: `Wires::fault` says why.
+        // Without a usable certificate no client gets in: `Networking::fault` says why.
         let own = own?;
         let shaken = TlsAcceptor::from(own.config.clone()).accept(tcp);
         match tokio::time::timeout(HANDSHAKE_MAX, shaken).await {

@@ -62,7 +62,7 @@ pub fn init(dir: &Path) -> Result<(), AuthorityError> {
 /// The authority's key is not there, or a file cannot be written.
 pub fn renew(dir: &Path) -> Result<(), AuthorityError> {
     let file = dir.join(CA_KEY_FILE);
-    let key = fs::read_to_string(&file).map_err(|e| AuthorityError::File(file, e))?;
+    let key = crate::read_config_text(&file).map_err(|e| AuthorityError::File(file, e))?;
     serve(dir, KeyPair::from_pem(&key)?)
 }
 
@@ -73,9 +73,9 @@ pub fn renew(dir: &Path) -> Result<(), AuthorityError> {
 /// There is no authority yet, or a file cannot be written.
 pub fn replace_authority(dir: &Path) -> Result<(), AuthorityError> {
     let file = dir.join(CA_FILE);
-    let before = fs::read_to_string(&file).map_err(|e| AuthorityError::File(file.clone(), e))?;
+    let before = crate::read_config_text(&file).map_err(|e| AuthorityError::File(file.clone(), e))?;
     let known: Vec<&str> = before.split_inclusive(END).filter(|one| one.ends_with(END)).collect();
-    // It is not always the newest: people give this command twice, or it was killed between its two files.
+    // It is not always the newest: operators run this command twice, or it was killed between its two files.
     let used = known.iter().find(|one| speaks_for_server(one, dir)).or(known.first()).map_or("", |one| one.trim());
     let key = new_key()?;
     write(&file, &format!("{}{used}\n", authority()?.self_signed(&key)?.pem()), PUBLIC)?;

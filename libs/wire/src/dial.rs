@@ -1,6 +1,6 @@
 //! Connections that this process makes.
 
-use crate::{CA_FILE, WireStream, Wires, files::server_name, resolver::NameResolver};
+use crate::{CA_FILE, Networking, TlsFault, TlsFaultKind, WireStream, files::server_name, resolver::NameResolver};
 use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
 use std::{
     io::{Error, ErrorKind},
@@ -19,18 +19,18 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 /// Makes the connections of a [`tonic::transport::Endpoint`], whose address begins with `http://` in any case.
 #[derive(Clone)]
 pub struct Connector {
-    wires: Wires,
+    networking: Networking,
     tcp: HttpConnector<NameResolver>,
 }
 
-impl Wires {
+impl Networking {
     /// For an endpoint. `patience`: limit of a TCP connect.
     #[must_use]
     pub fn connector(&self, patience: Duration) -> Connector {
         let mut tcp = HttpConnector::new_with_resolver(self.0.names.clone());
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(patience));
-        Connector { wires: self.clone(), tcp }
+        Connector { networking: self.clone(), tcp }
     }
 
     /// A connection to `HOST:PORT`, for a request that is written by hand.
@@ -54,33 +54,42 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, to: Uri) -> Self::Future {
-        Box::pin(dial(self.wires.clone(), self.tcp.clone(), to))
+        Box::pin(dial(self.networking.clone(), self.tcp.clone(), to))
     }
 }
 
-async fn dial(wires: Wires, mut tcp: HttpConnector<NameResolver>, to: Uri) -> Result<TokioIo<WireStream>, StdError> {
+async fn dial(
+    networking: Networking,
+    mut tcp: HttpConnector<NameResolver>,
+    to: Uri,
+) -> Result<TokioIo<WireStream>, StdError> {
     let mut stream = tcp.call(to.clone()).await?.into_inner();
-    let known = wires.clone();
+    let known = networking.clone();
     // Its source may be slow: a disk, or another process that hands the certificates over.
     let trust = match tokio::task::spawn_blocking(move || known.0.trusted.get()).await? {
         (Some(trust), _) => trust,
         // The files were there from the start, and have never been of use.
-        (None, Some(wrong)) if !wires.0.dials_plain => return Err(Error::other(wrong).into()),
+        (None, Some(wrong)) if !networking.0.dials_plain => return Err(wrong.into()),
         (None, _) => {
-            if let Some(check) = wires.0.check.as_ref().filter(|check| check.is_due()) {
+            if let Some(check) = networking.0.check.as_ref().filter(|check| check.is_due()) {
                 check.run(stream).await?;
                 stream = tcp.call(to).await?.into_inner();
             }
-            return Ok(TokioIo::new(WireStream::Plain(stream)));
+            return plain(&networking, stream).await;
         }
     };
     match encrypt(trust.config.clone(), stream).await {
         Ok(stream) => Ok(TokioIo::new(stream)),
-        Err(e) if (wires.0.dials_plain || trust.plain_too) && speaks_no_tls(&e) => {
-            Ok(TokioIo::new(WireStream::Plain(tcp.call(to).await?.into_inner())))
+        Err(e) if (networking.0.dials_plain || trust.plain_too) && speaks_no_tls(&e) => {
+            plain(&networking, tcp.call(to).await?.into_inner()).await
         }
-        Err(e) => Err(explained(&e).into()),
+        Err(e) => Err(explained(&e)),
     }
+}
+
+async fn plain(networking: &Networking, stream: TcpStream) -> Result<TokioIo<WireStream>, StdError> {
+    networking.0.server_users.check(&stream).await?;
+    Ok(TokioIo::new(WireStream::Plain(stream)))
 }
 
 async fn encrypt(config: Arc<rustls::ClientConfig>, stream: TcpStream) -> Result<WireStream, Error> {
@@ -94,21 +103,22 @@ fn reason(e: &Error) -> Option<&rustls::Error> {
     e.get_ref()?.downcast_ref()
 }
 
-/// Whether this is how a server answers that reads the beginning of TLS as a request.
+/// Whether this is the response of a server that reads the beginning of TLS as a request.
 fn speaks_no_tls(e: &Error) -> bool {
     matches!(reason(e), Some(rustls::Error::InvalidMessage(_))) || e.kind() == ErrorKind::UnexpectedEof
 }
 
-/// What people can do about it.
-fn explained(e: &Error) -> Error {
-    let text = match reason(e) {
+/// What users can do about it.
+fn explained(e: &Error) -> StdError {
+    match reason(e) {
         Some(rustls::Error::InvalidCertificate(why)) => {
-            format!("the server's certificate is not valid under {CA_FILE} beside the token file: {why}")
+            let text = format!("the server's certificate is not valid under {CA_FILE} beside the token file: {why}");
+            TlsFault { kind: TlsFaultKind::of(why), text }.into()
         }
-        Some(rustls::Error::InvalidMessage(_)) => {
-            format!("the server speaks no TLS, and {CA_FILE} beside the cluster token asks for it; allow: --insecure")
-        }
-        _ => format!("TLS: {e}"),
-    };
-    Error::new(e.kind(), text)
+        Some(rustls::Error::InvalidMessage(_)) => TlsFault::from(format!(
+            "the server speaks no TLS, and {CA_FILE} beside the cluster token asks for it; allow: --insecure"
+        ))
+        .into(),
+        _ => Error::new(e.kind(), format!("TLS: {e}")).into(),
+    }
 }

@@ -1,11 +1,10 @@
-//! Certificates and keys in files that people and orchestrators replace while connections are made.
+//! Certificates and keys in files that operators and orchestrators replace while connections are made.
 
-use crate::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, SERVER_NAME};
+use crate::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, SERVER_NAME, config_file::BYTE_ORDER_MARK, read_config};
 use parking_lot::Mutex;
 use std::{
     fmt::Display,
-    fs::File,
-    io::{ErrorKind, Read},
+    io::ErrorKind,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -28,8 +27,41 @@ pub(crate) const PLAIN_TOO: &[u8] = b"plain text, too\n";
 /// A server says so this long before its certificate ends.
 const ENDS_SOON: Duration = Duration::from_secs(14 * 24 * 3600);
 
-/// The fault of a certificate that heals by itself: machines start before their clocks are right.
-pub(crate) const NOT_VALID_YET: &str = "by this machine's clock it is not valid yet";
+/// Why TLS cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub struct TlsFault {
+    /// Whether a clock has a part in it.
+    pub kind: TlsFaultKind,
+    pub(crate) text: String,
+}
+
+/// See [`TlsFault`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TlsFaultKind {
+    /// A certificate has expired.
+    Expired,
+    /// This heals by itself: machines start before their clocks are right.
+    NotValidYet,
+    /// Anything else.
+    Other,
+}
+
+impl TlsFaultKind {
+    pub(crate) fn of(error: &CertificateError) -> TlsFaultKind {
+        match error {
+            CertificateError::Expired | CertificateError::ExpiredContext { .. } => TlsFaultKind::Expired,
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => TlsFaultKind::NotValidYet,
+            _ => TlsFaultKind::Other,
+        }
+    }
+}
+
+impl From<String> for TlsFault {
+    fn from(text: String) -> TlsFault {
+        TlsFault { kind: TlsFaultKind::Other, text }
+    }
+}
 
 /// Contents of the files that belong together; None = one of them is missing.
 type Texts = Option<Vec<Vec<u8>>>;
@@ -37,7 +69,7 @@ type Texts = Option<Vec<Vec<u8>>>;
 /// Something that is made of files, and made anew when they change.
 pub(crate) struct Followed<T> {
     read: Box<dyn Fn() -> Texts + Send + Sync>,
-    make: fn(&[Vec<u8>]) -> Result<T, String>,
+    make: fn(&[Vec<u8>]) -> Result<T, TlsFault>,
     latest: Mutex<Latest<T>>,
 }
 
@@ -47,22 +79,25 @@ struct Latest<T> {
     texts: Vec<Vec<u8>>,
     /// The last usable one: it stays while files are missing, half written or do not fit together.
     made: Option<Arc<T>>,
-    wrong: Option<String>,
+    wrong: Option<TlsFault>,
 }
 
 impl<T> Followed<T> {
-    fn new(read: impl Fn() -> Texts + Send + Sync + 'static, make: fn(&[Vec<u8>]) -> Result<T, String>) -> Followed<T> {
+    fn new(
+        read: impl Fn() -> Texts + Send + Sync + 'static,
+        make: fn(&[Vec<u8>]) -> Result<T, TlsFault>,
+    ) -> Followed<T> {
         let latest = Latest { looked: None, texts: Vec::new(), made: None, wrong: None };
         Followed { read: Box::new(read), make, latest: Mutex::new(latest) }
     }
 
     /// There will never be files.
     pub(crate) fn nothing() -> Followed<T> {
-        Followed::new(|| None, |_| Err(String::new()))
+        Followed::new(|| None, |_| Err(String::new().into()))
     }
 
     /// The newest usable one, and what is wrong with the files now.
-    pub(crate) fn get(&self) -> (Option<Arc<T>>, Option<String>) {
+    pub(crate) fn get(&self) -> (Option<Arc<T>>, Option<TlsFault>) {
         let mut latest = self.latest.lock();
         if latest.looked.is_none_or(|at| at.elapsed() >= LOOK_EVERY) {
             latest.looked = Some(Instant::now());
@@ -89,9 +124,8 @@ impl<T> Followed<T> {
 /// A file that may not be there. One that cannot be read is there, and of no use: no process goes on in plain text
 /// because a file belongs to another user.
 pub(crate) fn read(file: &Path) -> Option<Vec<u8>> {
-    let mut text = Vec::new();
-    match File::open(file).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut text)) {
-        Ok(_) => Some(tidy_pem(&text)),
+    match read_config(file) {
+        Ok(text) => Some(tidy_pem(&text[..text.len().min(FILE_BYTES_MAX as usize)])),
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => None,
         Err(_) => Some(Vec::new()),
     }
@@ -100,7 +134,7 @@ pub(crate) fn read(file: &Path) -> Option<Vec<u8>> {
 /// PEM without what editors add: byte order marks, and blanks around its lines.
 #[must_use]
 pub fn tidy_pem(text: &[u8]) -> Vec<u8> {
-    let lines = text.split(|byte| *byte == b'\n').map(|line| line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line));
+    let lines = text.split(|byte| *byte == b'\n').map(|line| line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line));
     lines.map(<[u8]>::trim_ascii).collect::<Vec<_>>().join(&b'\n')
 }
 
@@ -134,12 +168,6 @@ fn unusable(file: &str, why: impl Display) -> String {
     format!("the file {file} beside the cluster token cannot be used: {why}")
 }
 
-/// Whether an error of [`crate::Wires::of_server`] is about a file's contents, which a renewal may correct.
-#[must_use]
-pub fn is_unusable_file(error: &str) -> bool {
-    [CA_FILE, CERTIFICATE_FILE, KEY_FILE].iter().any(|file| error.starts_with(&unusable(file, "")))
-}
-
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let all = all.map_err(|e| e.to_string())?;
@@ -162,7 +190,7 @@ pub(crate) struct Trust {
     pub(crate) plain_too: bool,
 }
 
-fn client(authorities: &[u8]) -> Result<Trust, String> {
+fn client(authorities: &[u8]) -> Result<Trust, TlsFault> {
     let roots = roots(authorities).map_err(|e| unusable(CA_FILE, e))?;
     let begun = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
     let begun = begun.map_err(|e| e.to_string())?;
@@ -183,8 +211,8 @@ pub(crate) struct Identity {
     verifier: Arc<WebPkiServerVerifier>,
 }
 
-fn identity(texts: &[Vec<u8>]) -> Result<Identity, String> {
-    let [chain, key, authorities] = texts else { return Err("three files are needed".into()) };
+fn identity(texts: &[Vec<u8>]) -> Result<Identity, TlsFault> {
+    let [chain, key, authorities] = texts else { return Err("three files are needed".to_owned().into()) };
     let chain = certificates(chain).map_err(|e| unusable(CERTIFICATE_FILE, e))?;
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| unusable(KEY_FILE, "no key can be read from it"))?;
     let roots = roots(authorities).map_err(|e| unusable(CA_FILE, e))?;
@@ -197,10 +225,11 @@ fn identity(texts: &[Vec<u8>]) -> Result<Identity, String> {
     let identity = Identity { config: Arc::new(config), chain, verifier };
     // Clients would refuse it, too; the one before may still be good.
     identity.holds_at(UnixTime::now()).map_err(|e| match e {
-        Error::InvalidCertificate(CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. }) => {
-            unusable(CERTIFICATE_FILE, NOT_VALID_YET)
-        }
-        e => unusable(CERTIFICATE_FILE, e),
+        Error::InvalidCertificate(why) if TlsFaultKind::of(&why) == TlsFaultKind::NotValidYet => TlsFault {
+            kind: TlsFaultKind::NotValidYet,
+            text: unusable(CERTIFICATE_FILE, "by this machine's clock it is not valid yet"),
+        },
+        e => unusable(CERTIFICATE_FILE, e).into(),
     })?;
     Ok(identity)
 }

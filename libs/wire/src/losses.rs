@@ -7,14 +7,14 @@ const COUNTERS: [&str; 2] = ["/proc/self/net/snmp", "/proc/self/net/netstat"];
 const TOO_MUCH: u64 = 100;
 /// Fewer in a second say nothing.
 const LEAST: u64 = 2;
-/// Seconds with too much in a row, until it is a fault. A cut wire has fewer: waits grow between its repetitions.
+/// Seconds with too much in a row, until it is a fault. A broken link has fewer: waits grow between its repetitions.
 const LASTS: u32 = 5;
 
 /// What the kernel has sent since the machine started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Packets {
     sent: u64,
-    /// Data only: what asks for a new connection is sent again when nothing answers there.
+    /// Data only: the request for a new connection is sent again when nothing responds there.
     again: u64,
 }
 

@@ -1,18 +1,18 @@
 //! A process without a CA asks a port whether it takes plain text, before any credential is sent there.
 
-use crate::{CA_FILE, HttpError, HttpGet, http_get};
+use crate::{CA_FILE, HttpError, HttpGet, http_get, local_users::OTHER_USER_HEADER};
 use hyper::StatusCode;
 use parking_lot::Mutex;
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 use tokio::{
     net::TcpStream,
     time::{Instant, timeout},
 };
 use tonic::codegen::StdError;
 
-/// One answer covers all connections of this time.
+/// One reply covers all connections of this time.
 const VALID_FOR: Duration = Duration::from_secs(10);
-/// How long a server may take to answer, and how long a connection waits for that if the last answer was plain text.
+/// How long a server may take to reply, and how long a connection waits for that if the last reply was plain text.
 const PATIENCE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_millis(300));
 
 /// The server requires TLS, and this process has no CA.
@@ -23,9 +23,9 @@ pub struct MissingCa {
     pub is_new: bool,
 }
 
-/// The last answer of a server of the cluster.
+/// The last reply of a server of the cluster.
 #[derive(Clone, Copy, Default)]
-enum PortAnswer {
+enum PortReply {
     #[default]
     None,
     Plain(Instant),
@@ -33,18 +33,18 @@ enum PortAnswer {
     TlsOnly,
 }
 
-/// See the module.
+/// Checks whether a port takes plain text, before any credential is sent there.
 #[derive(Default)]
-pub(crate) struct PlainCheck(Arc<Mutex<PortAnswer>>);
+pub(crate) struct PlainCheck(Arc<Mutex<PortReply>>);
 
 impl PlainCheck {
     pub(crate) fn is_due(&self) -> bool {
-        !matches!(*self.0.lock(), PortAnswer::Plain(at) if at.elapsed() < VALID_FOR)
+        !matches!(*self.0.lock(), PortReply::Plain(at) if at.elapsed() < VALID_FOR)
     }
 
     /// Uses up a connection.
     pub(crate) async fn run(&self, stream: TcpStream) -> Result<(), StdError> {
-        let was_plain = matches!(*self.0.lock(), PortAnswer::Plain(_));
+        let was_plain = matches!(*self.0.lock(), PortReply::Plain(_));
         // A task of its own, so that a late refusal still stops the next connection.
         let asked = tokio::spawn(ask(self.0.clone(), stream));
         if !was_plain {
@@ -59,19 +59,23 @@ impl PlainCheck {
 }
 
 /// Servers of every release refuse a request in plain text with the status 426.
-async fn ask(last: Arc<Mutex<PortAnswer>>, stream: TcpStream) -> Result<(), StdError> {
+async fn ask(last: Arc<Mutex<PortReply>>, stream: TcpStream) -> Result<(), StdError> {
     let get = HttpGet { host: crate::SERVER_NAME, path: "/", bearer: None, body_bytes_max: 4096, time_max: PATIENCE.0 };
     match http_get(stream, get).await {
         Ok(response) if response.status() == StatusCode::UPGRADE_REQUIRED => {
             let mut last = last.lock();
-            let is_new = !matches!(*last, PortAnswer::None);
+            let is_new = !matches!(*last, PortReply::None);
             if is_new {
-                *last = PortAnswer::TlsOnly;
+                *last = PortReply::TlsOnly;
             }
             Err(MissingCa { is_new }.into())
         }
+        Ok(response) if response.headers().contains_key(OTHER_USER_HEADER) => {
+            let why = "the server has no token, so it serves only its own user and root. Start it with --token-file";
+            Err(io::Error::new(io::ErrorKind::ConnectionRefused, why).into())
+        }
         Ok(_) | Err(HttpError::TooLong(_)) => {
-            *last.lock() = PortAnswer::Plain(Instant::now());
+            *last.lock() = PortReply::Plain(Instant::now());
             Ok(())
         }
         Err(error) => Err(error.into()),

@@ -41,7 +41,7 @@ struct ResolvedName {
 
 /// The names that a process connects to. Clones share them.
 #[derive(Clone)]
-pub(crate) struct NameResolver(Arc<Mutex<LruCache<String, ResolvedName>>>);
+pub struct NameResolver(Arc<Mutex<LruCache<String, ResolvedName>>>);
 
 impl Default for NameResolver {
     fn default() -> NameResolver {
@@ -50,6 +50,14 @@ impl Default for NameResolver {
 }
 
 impl NameResolver {
+    /// The addresses of a name, with port 0.
+    ///
+    /// # Errors
+    /// Those of the system's resolver.
+    pub async fn addresses(&self, name: &str) -> Result<Vec<SocketAddr>, Arc<Error>> {
+        self.resolve(name, ask_system(name.to_owned())).await
+    }
+
     /// The addresses of a name. `ask` runs unless a lookup of the name is running already.
     async fn resolve(&self, name: &str, ask: impl Future<Output = Resolution> + Send + 'static) -> Resolution {
         let (lookup, last) = self.join_lookup(name, ask);
@@ -86,7 +94,7 @@ impl NameResolver {
     }
 }
 
-async fn ask_system(name: Name) -> Resolution {
+async fn ask_system(name: String) -> Resolution {
     Ok(tokio::net::lookup_host((name.as_str(), 0)).await?.collect())
 }
 
@@ -101,7 +109,7 @@ impl Service<Name> for NameResolver {
 
     fn call(&mut self, name: Name) -> Self::Future {
         let resolver = self.clone();
-        Box::pin(async move { resolver.resolve(name.as_str(), ask_system(name.clone())).await.map(Vec::into_iter) })
+        Box::pin(async move { resolver.addresses(name.as_str()).await.map(Vec::into_iter) })
     }
 }
 
@@ -114,9 +122,9 @@ mod tests {
 
     /// A connection attempt of 2 s while lookups take `delay` and find this host, or none. None: it has timed out.
     async fn attempt(resolver: &NameResolver, delay: Duration, host: Option<u8>) -> Option<Result<String, String>> {
-        let answered = Instant::now() + delay;
+        let replied = Instant::now() + delay;
         let ask = async move {
-            sleep_until(answered).await;
+            sleep_until(replied).await;
             let host = host.ok_or_else(|| Error::other("no such name"))?;
             Ok(vec![SocketAddr::from(([127, 0, 0, host], 0))])
         };

@@ -17,7 +17,7 @@ pub(crate) type Reading = Box<dyn AsyncRead + Send + Unpin>;
 /// The half that is written. Dropping it tells the other side, at the latest when the other half is dropped, too.
 pub(crate) type Writing = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// See the module.
+/// A connection, encrypted or not.
 #[derive(Debug)]
 pub enum WireStream {
     /// Plain text.

@@ -32,28 +32,29 @@ fn cluster() -> tempfile::TempDir {
     dir
 }
 
-/// A server that answers each connection with `tls` or `open`, as it came, and what it cannot read as HTTP servers do.
-async fn serve(wires: Wires) -> SocketAddr {
+/// A server that replies to each connection with `tls` or `open`, as it came, and to what it cannot read as HTTP
+/// servers do.
+async fn serve(networking: Networking) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((tcp, _)) = listener.accept().await {
-            let wires = wires.clone();
+            let networking = networking.clone();
             tokio::spawn(async move {
                 let mut head = [0; Opening::BYTES];
                 let n = tcp.peek(&mut head).await.unwrap();
-                let Some(mut stream) = wires.accept(tcp, Opening::of(&head[..n]).unwrap_or(Opening::Plain)).await
+                let Some(mut stream) = networking.accept(tcp, Opening::of(&head[..n]).unwrap_or(Opening::Plain)).await
                 else {
                     return;
                 };
                 let mut request = [0; 512];
                 let n = stream.read(&mut request).await.unwrap();
-                let answer: &[u8] = match (&request[..n], &stream) {
+                let reply: &[u8] = match (&request[..n], &stream) {
                     (b"hello", WireStream::Tls(_)) => b"tls",
                     (b"hello" | b"GET /readyz", WireStream::Plain(_)) => b"open",
                     _ => b"HTTP/1.1 400 Bad Request\r\n\r\n",
                 };
-                stream.write_all(answer).await.unwrap();
+                stream.write_all(reply).await.unwrap();
                 let _ = stream.shutdown().await;
             });
         }
@@ -61,60 +62,63 @@ async fn serve(wires: Wires) -> SocketAddr {
     addr
 }
 
-/// What the server at `addr` answers, or why there is no connection.
-async fn ask(wires: &Wires, addr: SocketAddr) -> Result<String, StdError> {
+/// What the server at `addr` replies, or why there is no connection.
+async fn ask(networking: &Networking, addr: SocketAddr) -> Result<String, StdError> {
     let uri: Uri = format!("http://{addr}").parse().unwrap();
-    let mut stream = wires.connector(PATIENCE).call(uri).await?.into_inner();
+    let mut stream = networking.connector(PATIENCE).call(uri).await?.into_inner();
     stream.write_all(b"hello").await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    Ok(answer)
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply).await?;
+    Ok(reply)
 }
 
 #[tokio::test]
 async fn the_files_beside_the_token_make_connections_secret() {
     let made = cluster();
     let ((_s, server), (_c, client)) = (machine(made.path(), SERVER), machine(made.path(), CLIENT));
-    let addr = serve(Wires::beside(Some(&server), false)).await;
-    assert_eq!(ask(&Wires::beside(Some(&client), false), addr).await.unwrap(), "tls");
+    let addr = serve(Networking::beside(Some(&server), false)).await;
+    assert_eq!(ask(&Networking::beside(Some(&client), false), addr).await.unwrap(), "tls");
 
     // A client without the authority's certificate would send its token to all who listen.
-    let refused = ask(&Wires::default(), addr).await.unwrap();
+    let refused = ask(&Networking::default(), addr).await.unwrap();
     assert!(refused.starts_with("HTTP/1.1 426") && refused.contains("this port speaks TLS"), "{refused}");
     // Another cluster's authority says nothing about this server.
     let other = cluster();
-    let refused = ask(&Wires::beside(Some(&other.path().join("token")), true), addr).await.unwrap_err().to_string();
+    let refused =
+        ask(&Networking::beside(Some(&other.path().join("token")), true), addr).await.unwrap_err().to_string();
     assert!(refused.contains("is not valid under ca.crt"), "{refused}");
 
     let mut probe = TcpStream::connect(addr).await.unwrap();
     probe.write_all(b"GET /readyz").await.unwrap();
-    let mut answer = String::new();
-    probe.read_to_string(&mut answer).await.unwrap();
-    assert_eq!(answer, "open", "orchestrators have no certificates");
+    let mut reply = String::new();
+    probe.read_to_string(&mut reply).await.unwrap();
+    assert_eq!(reply, "open", "orchestrators have no certificates");
 }
 
 /// The port of a process without a certificate of the cluster.
 #[tokio::test]
 async fn a_self_made_certificate_keeps_plain_text_off_the_wire() {
     let made = authority::of_one_process().unwrap();
-    let client = Wires::trusting({
+    let client = Networking::trusting({
         let authority = made[2].clone().into_bytes();
         move || Some(authority.clone())
     });
     let (trusted, own) = (Followed::nothing(), files::own_made(made));
-    let known = Wires(Arc::new(State {
+    let known = Networking(Arc::new(State {
         trusted,
         own,
         dials_plain: false,
         takes_plain: false,
+        server_users: ServerUsers::default(),
+        is_private: false,
         names: NameResolver::default(),
         check: None,
     }));
     assert_eq!(ask(&client, serve(known).await).await.unwrap(), "tls");
-    let refused = ask(&Wires::default(), serve(Wires::self_made(false).unwrap()).await).await.unwrap();
+    let refused = ask(&Networking::default(), serve(Networking::self_made(false).unwrap()).await).await.unwrap();
     assert!(refused.contains("this port speaks TLS"), "{refused}");
-    let addr = serve(Wires::self_made(true).unwrap()).await;
-    assert_eq!(ask(&Wires::default(), addr).await.unwrap(), "open");
+    let addr = serve(Networking::self_made(true).unwrap()).await;
+    assert_eq!(ask(&Networking::default(), addr).await.unwrap(), "open");
     assert!(ask(&client, addr).await.is_err(), "another process made it");
 }
 
@@ -122,23 +126,23 @@ async fn a_self_made_certificate_keeps_plain_text_off_the_wire() {
 async fn a_client_that_expects_tls_sends_nothing_in_plain_text() {
     let made = cluster();
     let (_c, client) = machine(made.path(), CLIENT);
-    let addr = serve(Wires::default()).await;
-    let refused = ask(&Wires::beside(Some(&client), false), addr).await.unwrap_err().to_string();
+    let addr = serve(Networking::default()).await;
+    let refused = ask(&Networking::beside(Some(&client), false), addr).await.unwrap_err().to_string();
     assert!(refused.contains("speaks no TLS") && refused.contains("--insecure"), "{refused}");
-    assert_eq!(ask(&Wires::beside(Some(&client), true), addr).await.unwrap(), "open");
+    assert_eq!(ask(&Networking::beside(Some(&client), true), addr).await.unwrap(), "open");
 }
 
 /// The files come to one machine after the other, while all work.
 #[tokio::test]
 async fn processes_that_began_in_plain_text_go_on_with_it_beside_tls() {
     let (made, [old, new]) = (cluster(), [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()]);
-    let began = |dir: &tempfile::TempDir| Wires::beside(Some(&dir.path().join("token")), false);
+    let began = |dir: &tempfile::TempDir| Networking::beside(Some(&dir.path().join("token")), false);
     // `began` looks at the files for the first time, and later only once in a second. So the files come through sources
     // that are new and know how the process began.
-    let later = |wires: &Wires, dir: &tempfile::TempDir| {
-        let State { dials_plain, takes_plain, .. } = *wires.0;
+    let later = |networking: &Networking, dir: &tempfile::TempDir| {
+        let State { dials_plain, takes_plain, .. } = *networking.0;
         let (trusted, own) = (trusted_in(dir.path().to_owned()), own_in(dir.path().to_owned()));
-        Wires(Arc::new(State { trusted, own, dials_plain, takes_plain, names: NameResolver::default(), check: None }))
+        Networking(Arc::new(State { dials_plain, takes_plain, ..State::new(trusted, own, false, None) }))
     };
     let (server, client) = (began(&old), began(&new));
     assert_eq!(ask(&client, serve(server.clone()).await).await.unwrap(), "open");
@@ -158,10 +162,10 @@ async fn a_mount_is_told_whether_servers_may_still_speak_plain_text() {
     let token = made.path().join("token");
     let mount = |insecure| {
         let token = token.clone();
-        Wires::trusting(move || authorities(Some(&token), insecure))
+        Networking::trusting(move || authorities(Some(&token), insecure))
     };
-    let (open, encrypted) = (serve(Wires::default()).await, serve(Wires::beside(Some(&token), false)).await);
-    assert_eq!(ask(&Wires::trusting(|| None), open).await.unwrap(), "open");
+    let (open, encrypted) = (serve(Networking::default()).await, serve(Networking::beside(Some(&token), false)).await);
+    assert_eq!(ask(&Networking::trusting(|| None), open).await.unwrap(), "open");
     assert_eq!(ask(&mount(true), open).await.unwrap(), "open");
     let refused = ask(&mount(false), open).await.unwrap_err().to_string();
     assert!(refused.contains("speaks no TLS"), "{refused}");
@@ -176,7 +180,9 @@ fn off_loopback_a_server_needs_all_its_files_or_the_word_that_plain_text_is_want
     let made = cluster();
     for files in [&[][..], CLIENT, &[CERTIFICATE_FILE, KEY_FILE], SERVER] {
         let (_dir, token) = machine(made.path(), files);
-        let refusal = |bound: &str, insecure| Wires::of_server(bound.parse().unwrap(), Some(&token), insecure).err();
+        let refusal = |bound: &str, insecure| {
+            Networking::of_server(bound.parse().unwrap(), Some(&token), insecure).err().map(|e| e.to_string())
+        };
         for bound in ["0.0.0.0:7000", "10.0.0.1:7000", "[::]:7000"] {
             let remedies = refusal(bound, false).map(|text| text.contains("tls init") && text.contains("--insecure"));
             assert_eq!(remedies, (files != SERVER).then_some(true), "{bound} with {files:?}");
@@ -189,7 +195,7 @@ fn off_loopback_a_server_needs_all_its_files_or_the_word_that_plain_text_is_want
 #[tokio::test]
 async fn files_as_editors_save_them_are_accepted_and_an_unusable_one_stops_the_start() {
     let made = cluster();
-    let start = || Wires::of_server("127.0.0.1:7000".parse().unwrap(), Some(&made.path().join("token")), false);
+    let start = || Networking::of_server("127.0.0.1:7000".parse().unwrap(), Some(&made.path().join("token")), false);
     for name in SERVER {
         let text = fs::read_to_string(made.path().join(name)).unwrap();
         fs::write(made.path().join(name), format!("\u{feff}{}", text.replace('\n', " \t\r\n"))).unwrap();
@@ -197,23 +203,28 @@ async fn files_as_editors_save_them_are_accepted_and_an_unusable_one_stops_the_s
     assert_eq!(ask(&start().unwrap(), serve(start().unwrap()).await).await.unwrap(), "tls");
     for name in [CA_FILE, KEY_FILE, CERTIFICATE_FILE] {
         fs::write(made.path().join(name), "no PEM").unwrap();
-        assert!(start().is_err_and(|refusal| refusal.contains(name)), "{name}");
+        assert!(
+            start().is_err_and(
+                |refusal| matches!(&refusal, NetworkingError::File(fault) if fault.to_string().contains(name))
+            ),
+            "{name}"
+        );
     }
 }
 
 /// A server whose key belongs to another user must not go on in plain text.
 #[tokio::test]
 async fn files_that_are_there_and_of_no_use_allow_no_plain_text() {
-    let (made, open) = (cluster(), serve(Wires::default()).await);
+    let (made, open) = (cluster(), serve(Networking::default()).await);
     let token = made.path().join("token");
     for name in [KEY_FILE, CA_FILE] {
         fs::remove_file(made.path().join(name)).unwrap();
         fs::create_dir(made.path().join(name)).unwrap(); // root can read every file
     }
-    let wires = Wires::beside(Some(&token), false);
-    assert!(wires.fault().is_some_and(|text| text.contains("cannot be used")));
-    assert!(ask(&wires, open).await.unwrap_err().to_string().contains(CA_FILE));
-    assert!(!ask(&Wires::default(), serve(wires).await).await.is_ok_and(|answer| answer == "open"));
+    let networking = Networking::beside(Some(&token), false);
+    assert!(networking.fault().is_some_and(|text| text.contains("cannot be used")));
+    assert!(ask(&networking, open).await.unwrap_err().to_string().contains(CA_FILE));
+    assert!(!ask(&Networking::default(), serve(networking).await).await.is_ok_and(|reply| reply == "open"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -233,7 +244,7 @@ async fn new_files_are_used_when_they_fit_together() {
     let fresh = fs::read(made.path().join(CERTIFICATE_FILE)).unwrap();
     fs::write(made.path().join(CERTIFICATE_FILE), &before).unwrap(); // the key came first
     let (still, wrong) = next().await;
-    assert!(Arc::ptr_eq(&still.unwrap(), &first) && wrong.unwrap().contains(CERTIFICATE_FILE));
+    assert!(Arc::ptr_eq(&still.unwrap(), &first) && wrong.unwrap().text.contains(CERTIFICATE_FILE));
     fs::write(made.path().join(CERTIFICATE_FILE), &fresh).unwrap();
     let (new, wrong) = next().await;
     assert!(!Arc::ptr_eq(&new.unwrap(), &first) && wrong.is_none());
@@ -252,8 +263,8 @@ async fn an_authority_is_replaced_in_two_steps() {
     }
     let (_new, both) = machine(made.path(), CLIENT);
     let reach = async |token: &PathBuf| {
-        let addr = serve(Wires::beside(Some(&made.path().join("token")), false)).await;
-        ask(&Wires::beside(Some(token), false), addr).await.is_ok()
+        let addr = serve(Networking::beside(Some(&made.path().join("token")), false)).await;
+        ask(&Networking::beside(Some(token), false), addr).await.is_ok()
     };
     assert!(reach(&before).await && reach(&both).await);
     renew(made.path()).unwrap();
@@ -298,25 +309,25 @@ fn the_first_bytes_tell_what_a_client_speaks() {
 #[tokio::test]
 async fn a_slow_refusal_of_plain_text_stops_later_connections() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (addr, client) = (listener.local_addr().unwrap(), Wires::beside(None, false));
+    let (addr, client) = (listener.local_addr().unwrap(), Networking::beside(None, false));
     let dial = || client.connector(PATIENCE).call(format!("http://{addr}").parse::<Uri>().unwrap());
     let check = async || {
         let mut tcp = listener.accept().await.unwrap().0;
         assert!(tcp.read(&mut [0; 512]).await.unwrap() > 0);
         tcp
     };
-    let answer = async |mut tcp: TcpStream, status: &str| {
+    let reply = async |mut tcp: TcpStream, status: &str| {
         let _ = tcp.write_all(format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n").as_bytes()).await;
         let _ = tcp.read_to_end(&mut Vec::new()).await;
     };
-    let (plain, ()) = tokio::join!(dial(), async { answer(check().await, "404 Not Found").await });
+    let (plain, ()) = tokio::join!(dial(), async { reply(check().await, "404 Not Found").await });
     drop((plain.unwrap(), listener.accept().await));
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(60)).await;
     tokio::time::resume();
     let (busy, unanswered) = tokio::join!(dial(), check());
     drop((busy.expect("a busy server loses its client"), listener.accept().await));
-    answer(unanswered, "426 Upgrade Required").await;
+    reply(unanswered, "426 Upgrade Required").await;
     let (refused, ()) = tokio::join!(dial(), async { drop(check().await) });
     assert!(refused.is_err(), "a token would be sent to a port that is known to require TLS");
 }

@@ -13,11 +13,11 @@ use fusefs_cluster_state::{
 };
 use fusefs_types::{
     FamilyId, FsError, PartitionId,
-    backup::{BackedVolume, POINTS_LEVEL, PointStep, SCHEDULE_S, VolumeBackups},
-    cluster::{MasterReply, NodeCall, VolumeRecord},
+    backup::{BackedVolume, SCHEDULE_S, VolumeBackups},
+    cluster::{MasterReply, VolumeRecord},
+    problems::Problem,
     problems::lasting,
 };
-use futures::future::join_all;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -39,23 +39,12 @@ impl Leading<'_> {
         }
     }
 
-    /// Refuses a volume that cannot have points yet. Unless `at_once`, waits for its mounts to flush.
-    pub(super) async fn prepare_point(&self, v: &Volume, at_once: bool) -> HaltResult<()> {
-        let is_old = |p: &&PartitionId| self.memory.lock().leaders.get(*p).is_some_and(|l| l.level < POINTS_LEVEL);
-        // A report may be older than the level, as it is for a new volume.
-        let wake =
-            |p: PartitionId| async move { self.orders().order_leader(p, &NodeCall::Point(p, PointStep::Wake)).await };
-        let asked: Vec<_> = v.partitions.iter().filter(is_old).copied().map(wake).collect();
-        if join_all(asked).await.iter().any(Result::is_err) {
-            let after = lasting(self.settings.level_after_ms);
-            let text = format!("this works when all metanodes of {} have run this version for {after}", v.spec.name);
-            return halt(FsError::UpgradeNeeded, text);
-        }
+    /// Unless `at_once`, waits for the volume's mounts to flush.
+    pub(super) async fn prepare_point(&self, v: &Volume, at_once: bool) {
         let is_written = self.view(|s| s.sessions().any(|x| x.volume == v.id && x.ending.is_none() && !x.read_only));
         if is_written && !at_once {
             sleep_until(Instant::now() + FLUSH).await;
         }
-        Ok(())
     }
 
     /// Compares the volume's file data with its store, and refuses to replace a snapshot by a damaged one.
@@ -92,7 +81,6 @@ impl Leading<'_> {
     ) -> HaltResult<MasterReply> {
         valid::name("snapshot", name)?;
         self.barrier().await?;
-        self.raise_if_new().await;
         let point = self.view(|s| s.snapshot(name).map(|((family, _), point)| (family, point)));
         let source = self.view(|s| Some(s.family(point?.0)?.point(point?.1?)?.volume.clone()));
         // A repeated call finds its snapshot also after the volume is gone.
@@ -102,10 +90,8 @@ impl Leading<'_> {
             if !is_wanted && replaced.is_some() && point.is_some_and(|(_, point)| point == replaced) {
                 self.check_replacement(&v, name).await?;
             }
-            let prepared =
-                self.prepare_point(&v, at_once || is_wanted || point.is_some_and(|(_, point)| point != replaced)).await;
+            self.prepare_point(&v, at_once || is_wanted || point.is_some_and(|(_, point)| point != replaced)).await;
             self.memory.lock().backup.replacements.remove(&(v.id, name.to_owned()));
-            prepared?;
             let want = match replaced {
                 Some(old) => BackupCommand::WantReplacement((v.id, (name.to_owned(), old))),
                 None => BackupCommand::WantSnapshot((v.id, name.to_owned())),
@@ -156,7 +142,6 @@ impl Leading<'_> {
             return halt(FsError::Invalid, format!("backup interval and retention are {least} to {most} seconds"));
         }
         self.barrier().await?;
-        self.raise_if_new().await;
         let times = (every.map(|s| s * 1000), keep.map(|s| s * 1000));
         self.commit(ClusterCommand::Backup(BackupCommand::SetSchedule((self.volume_named(name)?.id, times)))).await?;
         Ok(MasterReply::Ok)
@@ -223,27 +208,23 @@ fn status(s: &ClusterState, memory: &Memory, family: &Family, (number, branch): 
 const UNPLACED: &str = "its restore was interrupted; repeat `fusefs backup restore`";
 
 /// What status says about restore points.
-pub(super) fn problems(s: &ClusterState, memory: &Memory, volumes: &[VolumeRecord], out: &mut Vec<String>) {
-    out.extend(s.stores().filter_map(|store| memory.backup.taken_over(s, store.id)));
+pub(super) fn problems(s: &ClusterState, memory: &Memory, volumes: &[VolumeRecord], out: &mut Vec<Problem>) {
+    out.extend(s.stores().filter_map(|store| memory.backup.taken_over(s, store.id)).map(Problem::from));
     for v in volumes.iter().filter(|v| v.backup.unsaved_ms >= v.backup.schedule.every_ms.saturating_add(OVERDUE_MS)) {
         let why = memory.backup.obstacle(s, v.id).unwrap_or("its metadata is still being uploaded");
-        out.push(format!(
-            "volume {} has had changes without a backup for {}: {why}",
-            v.name,
-            lasting(v.backup.unsaved_ms)
-        ));
+        let rest = format!(" has had changes without a backup for {}: {why}", lasting(v.backup.unsaved_ms));
+        out.push(Problem::of_volume("", &v.name, rest));
     }
     for (family, damage) in memory.backup.damage.iter().filter_map(|(id, damage)| Some((s.family(*id)?, damage))) {
         for branch in family.branches.values() {
             let (name, count) = (&branch.spec.name, branch.kept().filter(|(n, _)| damage.points.contains(n)).count());
             if count > 0 {
-                out.push(format!(
-                    "volume {name} has {count} damaged restore point(s); `fusefs backup verify` lists them"
-                ));
+                let rest = format!(" has {count} damaged restore point(s); `fusefs backup verify` lists them");
+                out.push(Problem::of_volume("", name, rest));
             }
             if damage.lost_catalog {
                 let now = if damage.needs_catalog { "is being" } else { "has been" };
-                out.push(format!("the store lost the catalog of volume {name}, which {now} written again"));
+                out.push(format!("the store lost the catalog of volume {name}, which {now} written again").into());
             }
         }
     }
@@ -253,8 +234,8 @@ pub(super) fn problems(s: &ClusterState, memory: &Memory, volumes: &[VolumeRecor
             true => format!("`fusefs fsck {name}` names the files"),
             false => "only restore points need it, and `fusefs backup verify` lists them".to_owned(),
         };
-        out.push(format!("the store has lost file data of volume {name}, such as the object {key}; {advice}"));
+        out.push(format!("the store has lost file data of volume {name}, such as the object {key}; {advice}").into());
     }
     let unplaced = s.families().flat_map(|family| family.branches.values()).filter(|branch| branch.is_unplaced());
-    out.extend(unplaced.map(|branch| format!("volume {}: {UNPLACED}", branch.spec.name)));
+    out.extend(unplaced.map(|branch| Problem::of_volume("", &branch.spec.name, format!(": {UNPLACED}"))));
 }

@@ -4,7 +4,7 @@ use super::moves::has_replica;
 use fusefs_cluster_state::{ClusterState, record::Partition};
 use fusefs_types::{
     cluster::{NodeStatus, VolumeState, some_names},
-    problems::FILES_WAIT,
+    problems::{LEADERLESS, Problem},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,34 +23,35 @@ pub(super) fn weakened(s: &ClusterState, nodes: &[NodeStatus], silent: &NodeStat
     volumes.iter().map(|((up, of), names)| format!(". Down to {up} of {of} replicas: {}", some_names(names))).collect()
 }
 
-/// Whom a line is about, and its words without names and numbers. None: it always stands alone.
-fn cause(line: &str) -> Option<(&str, Vec<&str>)> {
-    let (kind, rest) = line.split_once(' ')?;
-    let (name, text) = rest.split_once(' ')?;
-    let name = name.trim_end_matches(':');
+/// The words of a line without its subject and its numbers, by which repetitions are found. None: it stands alone.
+fn likeness(problem: &Problem) -> Option<Vec<&str>> {
+    let Problem { key, subject, text } = problem;
     let is_figure = |word: &str| {
         let word = word.trim_matches(|c: char| c.is_ascii_punctuation());
-        word == name || ["s", "min", "h"].contains(&word) || word.bytes().all(|b| b.is_ascii_digit())
+        word == subject || ["s", "min", "h"].contains(&word) || word.bytes().all(|b| b.is_ascii_digit())
     };
-    // The verdict names each volume that has such a line.
-    let apart = text.contains(FILES_WAIT).then_some(name);
-    (kind == "volume" || kind == "metanode" && text.starts_with("job "))
-        .then(|| (name, text.split(' ').filter(|word| !is_figure(word)).chain(apart).collect()))
+    // The verdict names each volume that has such a problem.
+    let apart = (key == LEADERLESS).then_some(subject.as_str());
+    let words = text.split(' ').filter(|word| word.trim_end_matches(':') != subject && !is_figure(word));
+    (!subject.is_empty()).then(|| words.chain(apart).collect())
 }
 
-/// Keeps the first line of each cause, and adds to it whom else that affects.
-pub(super) fn merged(problems: Vec<String>) -> Vec<String> {
-    let (mut places, mut lines) = (BTreeMap::new(), Vec::<(&String, Vec<&str>)>::new());
-    for line in &problems {
-        match cause(line).map(|(name, words)| (name, *places.entry(words).or_insert(lines.len()))) {
-            Some((name, place)) if place < lines.len() => lines[place].1.push(name),
-            _ => lines.push((line, Vec::new())),
+/// Keeps the first of the problems that are alike, and adds to its line whom else it affects.
+pub(super) fn merged(problems: &[Problem]) -> Vec<Problem> {
+    let (mut places, mut lines) = (BTreeMap::new(), Vec::<(&Problem, Vec<&str>)>::new());
+    for problem in problems {
+        match likeness(problem).map(|words| *places.entry(words).or_insert(lines.len())) {
+            Some(place) if place < lines.len() => lines[place].1.push(&problem.subject),
+            _ => lines.push((problem, Vec::new())),
         }
     }
-    let whole = |(line, mut others): (&String, Vec<&str>)| {
-        let count = others.len();
+    let whole = |(first, mut others): (&Problem, Vec<&str>)| {
+        let (mut first, count) = (first.clone(), others.len());
         others.dedup();
-        if count == 0 { line.clone() } else { format!("{line}; {count} more like it, in {}", some_names(&others)) }
+        if count > 0 {
+            first.text = format!("{}; {count} more like it, in {}", first.text, some_names(&others));
+        }
+        first
     };
     lines.into_iter().map(whole).collect()
 }
@@ -61,15 +62,17 @@ mod tests {
 
     #[test]
     fn lines_merge_if_only_volumes_and_figures_differ() {
-        let late = (0..200).map(|n| format!("volume v{n} has had changes without a backup for {n} s: denied"));
+        let late = |n| Problem::of_volume("", &format!("v{n}"), format!(" has had no backup for {n} s: denied"));
         let apart = [
-            "volume a: partition 1 has 2 of 3 replicas: replica 1 on metanode 10.0.0.1:7001 stopped: full",
-            "volume a: partition 2 has 2 of 3 replicas: replica 5 on metanode 10.0.0.2:7001 stopped: full",
-            "metanode a:1 has been unresponsive for 5 s",
-            "metanode b:1 has been unresponsive for 5 s",
+            Problem::of_volume("", "a", ": replica 1 on metanode 10.0.0.1:7001 stopped: full"),
+            Problem::of_volume("", "a", ": replica 5 on metanode 10.0.0.2:7001 stopped: full"),
+            Problem::of_volume(LEADERLESS, "a", ": partition 1 has no leader"),
+            Problem::of_volume(LEADERLESS, "b", ": partition 2 has no leader"),
+            "metanode a:1 has been unresponsive for 5 s".to_owned().into(),
+            "metanode b:1 has been unresponsive for 5 s".to_owned().into(),
         ];
-        let lines = merged(late.chain(apart.map(String::from)).collect());
-        assert!(lines[0].ends_with("for 0 s: denied; 199 more like it, in v1, v2, v3 and 196 more"), "{lines:?}");
+        let lines = merged(&Vec::from_iter((0..200).map(late).chain(apart.clone())));
+        assert!(lines[0].text.ends_with("for 0 s: denied; 199 more like it, in v1, v2, v3 and 196 more"), "{lines:?}");
         assert_eq!(lines[1..], apart);
     }
 }

@@ -1,17 +1,16 @@
 //! What is wrong with clients, for `fusefs status` and the metrics: the faults that they report, and silent clients.
 
 use crate::{
-    clients::{MORE, OTHERS, SILENT, one_line},
     core::Leading,
-    memory::{Memory, Unheard},
+    memory::{
+        Memory, Unheard,
+        clients::{MORE, OTHERS, SILENT, one_line},
+    },
 };
 use fusefs_cluster_state::{ClusterState, record::Session};
 use fusefs_types::{
-    cluster::{
-        Fault, NodeFault,
-        eviction::{Contended, VOUCHED_MS_MAX},
-    },
-    problems::{EDGE_METANODE, lasting},
+    cluster::{Fault, NodeFault, eviction::Contended},
+    problems::{EDGE_METANODE, SHARED_MEMORY, lasting},
 };
 use std::{
     cmp::Reverse,
@@ -41,6 +40,7 @@ impl Leading<'_> {
         let silent = |id| memory.silent_ms(id, now) > self.settings.node_silent_ms;
         let dead: BTreeSet<&str> = s.nodes().filter(|n| silent(n.id)).map(|n| n.addr.as_str()).collect();
         let of = |x: &Session| match memory.idle_ms(x.id, now) {
+            idle if s.suspended().contains(&x.id) => vec![suspension(x, idle)],
             idle if idle > lease_ms => {
                 vec![blocking(s, x, memory, now).unwrap_or_else(|| self.silence(x, memory, now))]
             }
@@ -63,6 +63,11 @@ impl Leading<'_> {
                 {
                     fault.subject = format!("store {}, {}", store.name, fault.subject);
                 }
+                if fault.key == SHARED_MEMORY
+                    && let Some(holder) = fault.subject.parse().ok().and_then(|id| s.session(id))
+                {
+                    fault.text = format!("is locked out by {}: it {}", one_line(&holder.client), fault.text);
+                }
                 all.push((x, fault));
             }
         }
@@ -81,7 +86,7 @@ impl Leading<'_> {
              session end {}",
             x.id
         );
-        Fault { key: SILENT.into(), subject: String::new(), text, for_ms: memory.idle_ms(x.id, now) }
+        Fault { key: SILENT.into(), subject: String::new(), text, for_ms: memory.idle_ms(x.id, now), job: None }
     }
 
     /// For the cluster info: what many clients have is one line.
@@ -104,6 +109,15 @@ impl Leading<'_> {
     }
 }
 
+fn suspension(x: &Session, for_ms: u64) -> Fault {
+    let text = format!(
+        "suspended, because its access token was revoked. Put a valid token into its token file, or free its locks: \
+         fusefs session end {} --force",
+        x.id
+    );
+    Fault { key: "suspended".into(), subject: String::new(), text, for_ms, job: None }
+}
+
 /// The fault of a silent session that others wait for.
 fn blocking(s: &ClusterState, x: &Session, memory: &Memory, now: u64) -> Option<Fault> {
     let what = match memory.contended(x.id, now)? {
@@ -112,17 +126,17 @@ fn blocking(s: &ClusterState, x: &Session, memory: &Memory, now: u64) -> Option<
     };
     let outlook = match s.evict_after_s(x.volume).map(|seconds| seconds * 1000) {
         None => format!("`fusefs volume set {} --evict-after 60s` ends such waits", s.volume(x.volume)?.spec.name),
-        Some(ms) if memory.is_vouched(x.id, ms, now) => {
-            format!("its machine is alive, which delays --evict-after to {}", lasting(ms.max(VOUCHED_MS_MAX)))
-        }
-        Some(ms) => format!("--evict-after ends its session after {}", lasting(ms)),
+        Some(ms) => match memory.spared_ms(x.id, ms, now) {
+            Some(spared_ms) => format!("its machine is alive, which delays --evict-after to {}", lasting(spared_ms)),
+            None => format!("--evict-after ends its session after {}", lasting(ms)),
+        },
     };
     let (id, for_ms) = (x.id, memory.idle_ms(x.id, now));
     let text = format!(
         "unresponsive, and another mount waits for its {what}; {outlook}. If it is gone permanently: fusefs \
          session end {id}"
     );
-    Some(Fault { key: SILENT.into(), subject: format!("session {id}"), text, for_ms })
+    Some(Fault { key: SILENT.into(), subject: format!("session {id}"), text, for_ms, job: None })
 }
 
 /// Joins faults of the same kind and subject, however each client puts them. Without a subject their texts must be the
@@ -156,7 +170,7 @@ fn joined(all: Vec<ClientFault>) -> Vec<NodeFault> {
     let mut lines: Vec<NodeFault> = matters.into_iter().map(named).collect();
     if let Some(for_ms) = rest.iter().map(|(_, (_, fault))| fault.for_ms).max() {
         let text = format!("{} more faults of clients", rest.len());
-        let fault = Fault { key: MORE.into(), subject: String::new(), text, for_ms };
+        let fault = Fault { key: MORE.into(), subject: String::new(), text, for_ms, job: None };
         lines.push(NodeFault { who: "clients".into(), fault });
     }
     lines
@@ -170,7 +184,7 @@ mod tests {
     fn an_outage_is_a_few_lines() {
         let fault = |n: u32| {
             let subject = format!("partition {}", n % 500);
-            Fault { key: "waits".into(), subject, text: "it waits".into(), for_ms: 0 }
+            Fault { key: "waits".into(), subject, text: "it waits".into(), for_ms: 0, job: None }
         };
         let lines = joined((0..10_000).map(|n| (format!("c{n}"), fault(n))).collect());
         assert_eq!(lines.len(), LINES_MAX + 1);

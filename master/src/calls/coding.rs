@@ -1,13 +1,12 @@
 //! Encrypted and compressed stores: their admission, their keyrings and key changes (`docs/design/coding.md`).
 
-use super::stores::{check_program, named};
+use super::stores::named;
 use crate::{
-    core::{Halt, HaltResult, Leading, refuse},
-    key_survey::KeySurvey,
-    keyrings, marker,
-    master_keys::EXPOSURE_CHECK,
+    core::{Halt, HaltResult, Leading, key_survey::KeySurvey, refuse},
+    keyrings,
+    stores::{keys::master::EXPOSURE_CHECK, marker},
 };
-use fusefs_cluster_state::{ClusterCommand, level, store_place, valid};
+use fusefs_cluster_state::{ClusterCommand, store_place, valid};
 use fusefs_data_path::{
     ObjectStore, StoreError,
     coding::Keyring,
@@ -17,8 +16,9 @@ use fusefs_data_path::{
     },
 };
 use fusefs_types::{
-    FamilyId, FsError, StoreId,
+    Cause, FamilyId, FsError, StoreId,
     backup::ChainId,
+    cluster::MasterRefusal,
     cluster::{CheckDepth, MasterReply, StoreRecord},
     hooks,
 };
@@ -29,7 +29,12 @@ const LEAVE_MAX: Duration = Duration::from_secs(10);
 
 /// A refusal that waiting does not cure.
 fn unusable(store: &StoreRecord, why: impl Display) -> Halt {
-    refuse(FsError::Invalid, format!("store {} ({}): {why}", store.name, store_place(store))).into()
+    unusable_for(store, None, why)
+}
+
+fn unusable_for(store: &StoreRecord, cause: Option<Cause>, why: impl Display) -> Halt {
+    let text = format!("store {} ({}): {why}", store.name, store_place(store));
+    MasterRefusal { cause, ..refuse(FsError::Invalid, text) }.into()
 }
 
 fn passed(store: &StoreRecord, survey: &KeySurvey) -> HaltResult<()> {
@@ -50,11 +55,6 @@ impl Leading<'_> {
         if store.coding().is_plain() {
             return Ok(());
         }
-        self.raise_if_new().await;
-        self.check_level(level::CODING)?;
-        self.view(|s| {
-            s.nodes().try_for_each(|n| check_program(store, n.feature_level, &format!("metanode {}", n.addr)))
-        })?;
         passed(store, &self.survey_key(store).await)
     }
 
@@ -117,10 +117,11 @@ impl Leading<'_> {
         let cluster = self.named().await?;
         let objects = self.stores.open_raw(store).await.map_err(|e| unusable(store, e))?;
         let stored = async {
-            marker::confirm(&*objects, &store.name, cluster).await?;
-            keyrings::store(&*objects, &Keyring::decode(&store.coding().keyring)?).await
+            marker::confirm(&*objects, store, cluster).await?;
+            let ring = Keyring::decode(&store.coding().keyring).map_err(|e| e.of(store.id))?;
+            keyrings::store(&*objects, &ring).await.map_err(|e| e.of(store.id))
         };
-        stored.await.map_err(|e| unusable(store, format!("cannot write its keyring: {e}")))
+        stored.await.map_err(|e| unusable_for(store, e.cause, format!("cannot write its keyring: {e}")))
     }
 
     /// Whether a restore point of the store has a chain of images of which no object is there.
@@ -190,7 +191,11 @@ impl Leading<'_> {
         let is_rival = |other: &&Keyring| other.is_like(&ring) && other.sequence >= ring.sequence && **other != ring;
         if let Some(rival) = copies.iter().flat_map(|(_, other)| other).find(is_rival) {
             let remedy = "repeat `fusefs store rekey`, and keep both keys until then";
-            return Err(unusable(&store, format!("a change to the key {} is unfinished; {remedy}", rival.master)));
+            return Err(unusable_for(
+                &store,
+                Some(Cause::UnfinishedRekey),
+                format!("a change to the key {} is unfinished; {remedy}", rival.master),
+            ));
         }
         for key in keyrings::replaced(&copies, &ring) {
             // An older one may be the last whose key exists.
@@ -227,7 +232,7 @@ impl Leading<'_> {
         if let Some(addr) = survey.unheard().first().filter(|_| key_of(&new) != key_of(&old)) {
             return Err(unusable(&old, format!("master {addr} does not respond, and may lack the key {key_name}")));
         }
-        if !hooks::planted("keyring-after-log") {
+        if !hooks::injected("keyring-after-log") {
             self.store_keyring(&new).await?;
         }
         reach("stored");

@@ -4,7 +4,8 @@ use crate::core::{HaltResult, Leading};
 use fusefs_cluster_state::ClusterCommand;
 use fusefs_types::{
     MountId, SessionId,
-    cluster::{Fault, MasterReply, SessionRequest, SessionStatus, eviction::Blocker},
+    cluster::{Fault, MasterReply, SessionRequest, eviction::BlockerReport},
+    limits::DELEGATION_TIMEOUT_MS,
     problems::EDGE_METANODE,
 };
 
@@ -14,23 +15,40 @@ impl Leading<'_> {
         self.commit(ClusterCommand::SetEvictAfter((id, seconds))).await.map(|_| MasterReply::Ok)
     }
 
-    pub(super) async fn take_blockers(&self, blockers: &[Blocker]) -> HaltResult<MasterReply> {
+    pub(super) async fn take_blockers(&self, report: &BlockerReport) -> HaltResult<MasterReply> {
         self.barrier().await?;
+        self.note_blockers(report);
+        for session in report.outdated.iter().copied() {
+            if self.view(|s| s.session(session).is_some_and(|x| x.ending.is_none())) {
+                tracing::warn!(%session, "evicting a session whose acknowledged operations can no longer be applied");
+                self.end_by(session, ClusterCommand::ExpireSession((session, self.now_ns()))).await?;
+            }
+        }
+        // A partition attaches a session only after the masters have recorded it, so an unknown one has ended.
+        let blockers = report.blockers.iter().map(|(session, _)| *session);
+        let ended: Vec<SessionId> = self.view(|s| blockers.filter(|session| s.session(*session).is_none()).collect());
+        Ok(if ended.is_empty() { MasterReply::Ok } else { MasterReply::Ended(ended) })
+    }
+
+    fn note_blockers(&self, report: &BlockerReport) {
+        let spared_ms = if report.spared_ms == 0 { DELEGATION_TIMEOUT_MS } else { report.spared_ms };
         let (mut memory, now) = (self.memory.lock(), self.clock.boot_ns());
-        let mut silent = Vec::new();
+        // A living client renews after a third of its lease.
+        let renewal_ms = self.settings.lease_ms / 2;
         self.view(|s| {
-            for (session, what) in blockers {
-                // A living client renews after a third of its lease.
-                let silent_ms = memory.counted_silence_ms(*session, now).saturating_sub(self.settings.lease_ms / 2);
-                let Some(x) = s.session(*session).filter(|x| x.ending.is_none()) else { continue };
-                memory.note_awaited(*session, now);
-                if silent_ms > 0 {
-                    memory.note_blocker(*session, *what, now);
-                    silent.push(SessionStatus { silent_ms, ..self.session_status(x, &memory, now) });
+            let is_open = |session: SessionId| s.session(session).is_some_and(|x| x.ending.is_none());
+            for (session, what) in report.blockers.iter().copied().filter(|(session, _)| is_open(*session)) {
+                memory.note_awaited(session, now);
+                if memory.counted_silence_ms(session, now) > renewal_ms {
+                    memory.note_blocker(session, what, spared_ms, now);
+                }
+            }
+            for session in report.unreachable.iter().copied().filter(|session| is_open(*session)) {
+                if memory.idle_ms(session, now) <= renewal_ms {
+                    memory.note_unanswered_recall(session, spared_ms, now);
                 }
             }
         });
-        Ok(MasterReply::Sessions(silent))
     }
 
     /// Whether a mount reports that it reaches no living metanode of its volume, while others wait for it and the

@@ -7,16 +7,18 @@ use super::{
     store_faults,
 };
 use crate::{
-    builds,
-    core::{HaltResult, Leading, NS_PER_S},
-    expiring,
-    memory::{Memory, Tally},
+    core::{
+        HaltResult, Leading, NS_PER_S,
+        security::{
+            expiring,
+            unauthenticated::{NODE_TOKEN_FAULT, earlier_fault, late_fault},
+        },
+    },
+    memory::{Memory, Tally, builds},
     settings::loopback,
-    strangers::{STRANGER_FAULT, earlier_fault, late_fault},
 };
 use fusefs_cluster_state::{
     ClusterState, LEVEL, heal,
-    level::MOVES,
     record::{Partition, Volume},
 };
 use fusefs_raft_host::{EDGE_FAULT, TOKEN_FAULT};
@@ -27,6 +29,7 @@ use fusefs_types::{
         StoreRecord, VolumeRemoval, VolumeState, WARNING_PERCENT, percent,
     },
     ops::Envelope,
+    problems::{DELETING, Problem},
     problems::{LITTLE_ROOM, NO_QUORUM, WISH, lasting},
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -40,7 +43,7 @@ impl Leading<'_> {
         self.barrier().await?;
         let (faults, (behind, even)) = tokio::join!(self.masters_faults(), self.masters_troubles());
         let mut info = self.cluster_info(faults);
-        info.problems.extend(behind);
+        info.problems.extend(behind.into_iter().map(Problem::from));
         info.faults.extend(even);
         info.faults.extend(little_room(&info));
         info.faults.extend(info.nodes.iter().filter_map(little_disk));
@@ -97,21 +100,23 @@ impl Leading<'_> {
                 ..self.node_status(s, &memory, n, now)
             };
             let nodes: Vec<NodeStatus> = s.nodes().map(status).collect();
-            let mut problems = Vec::new();
+            let mut problems = Vec::<Problem>::new();
             let away: Vec<_> = masters.iter().filter(|m| !m.2).map(|m| m.0.as_str()).collect();
             if !away.is_empty() {
-                problems.push(format!("{} of {} masters unreachable: {}", away.len(), masters.len(), away.join(", ")));
+                problems.push(
+                    format!("{} of {} masters unreachable: {}", away.len(), masters.len(), away.join(", ")).into(),
+                );
             }
             problems.extend(
                 nodes
                     .iter()
                     .filter(|n| !n.alive)
-                    .map(|n| self.silence_of(s, &nodes, n) + &causes::weakened(s, &nodes, n)),
+                    .map(|n| Problem::from(self.silence_of(s, &nodes, n) + &causes::weakened(s, &nodes, n))),
             );
             unknown_replicas(s, &memory, &nodes, &mut problems);
             let look = Look { state: s, memory: &memory, now, silent_ms: self.settings.node_silent_ms };
             s.volumes().for_each(|v| volume_problems(&look, v, &mut problems));
-            problems.extend(memory.diverged.iter().map(|(p, why)| format!("partition {p}: {why}")));
+            problems.extend(memory.diverged.iter().map(|(p, why)| Problem::from(format!("partition {p}: {why}"))));
             heal_problems(&look, &mut problems);
             super::backups::problems(s, &memory, &volumes, &mut problems);
             faults.extend(nodes.iter().flat_map(|n| node_faults(&memory, n, now)));
@@ -123,20 +128,20 @@ impl Leading<'_> {
             let dead: BTreeSet<String> = dead_nodes.chain(dead_masters).map(|n| n.to_string()).collect();
             faults.retain(|f| f.fault.key != EDGE_FAULT || !dead.contains(&f.fault.subject));
             refused_once(&mut faults, &dead);
-            let has_address = |key: &str| [EDGE_FAULT, TOKEN_FAULT, STRANGER_FAULT].contains(&key);
+            let has_address = |key: &str| [EDGE_FAULT, TOKEN_FAULT, NODE_TOKEN_FAULT].contains(&key);
             faults.iter_mut().filter(|f| has_address(&f.fault.key)).for_each(|f| f.fault.subject.clear());
             faults.extend(self.client_lines(s, &memory, now));
             faults.extend(memory.builds.notices(s));
             if !self.settings.insecure_stores {
-                problems.extend(s.stores().filter_map(|store| open_store(s, store)));
+                problems.extend(s.stores().filter_map(|store| open_store(s, store)).map(Problem::from));
             }
             let unmet = memory.heal.wishes.iter().chain(&memory.growth.unmet);
             faults.extend(unmet.map(|(volume, why)| wish(s, *volume, why)));
             let uneven = memory.uneven_keys.iter().filter_map(|(id, text)| Some((&s.store(*id)?.name, text)));
             faults.extend(uneven.map(|(name, text)| expiring::notice(format!("store {name}"), format!("has {text}"))));
-            problems.extend(store_faults::lines(&faults, |text| store_faults::store_in(s, text)));
-            problems.extend(crate::marker::returned(s, &memory.backup.unmarked, &problems));
-            let problems = causes::merged(problems);
+            problems.extend(store_faults::problems(&faults));
+            problems.extend(crate::stores::marker::returned(s, &memory.backup.unmarked, &faults));
+            let problems = causes::merged(&problems);
             let removals =
                 s.volumes().filter(|v| v.state == VolumeState::Deleting).map(|v| removal(&memory, v)).collect();
             let moves = s.moves().map(|m| move_status(&look, m)).collect();
@@ -152,9 +157,6 @@ impl Leading<'_> {
             silent.silent_ms / 1000,
             silent.replicas
         );
-        if s.level() < MOVES {
-            return line;
-        }
         let replaced = nodes.iter().any(|n| n.alive && n.record.addr == *addr);
         let (line, command) = if replaced {
             (line + "; a new metanode has its address", format!("fusefs node replace {addr}"))
@@ -214,7 +216,7 @@ fn has_stopped(p: &Partition, nodes: &[NodeStatus]) -> bool {
 }
 
 /// Replicas that have differed, groups that the masters do not understand, and moves that cannot begin.
-fn heal_problems(look: &Look<'_>, out: &mut Vec<String>) {
+fn heal_problems(look: &Look<'_>, out: &mut Vec<Problem>) {
     for (p, lone) in look.memory.heal.lone.iter().filter(|(_, lone)| lone.replaced) {
         let (replica, index, ago) = (lone.replica, lone.index, lasting(look.now.saturating_sub(lone.at) / 1_000_000));
         let kept = look.state.doomed().any(|(r, _)| r == replica);
@@ -225,13 +227,16 @@ fn heal_problems(look: &Look<'_>, out: &mut Vec<String>) {
             "partition {p}: replica {replica} had another state than the others at log entry {index}, {ago} ago, and \
              was rebuilt: report this{}",
             copy.unwrap_or_default()
-        ));
+        ).into());
     }
     let foreign = look.memory.heal.foreign.iter();
-    out.extend(foreign.map(|(p, why)| format!("partition {p}: {why}. Have the masters lost their newest state?")));
+    out.extend(
+        foreign
+            .map(|(p, why)| Problem::from(format!("partition {p}: {why}. Have the masters lost their newest state?"))),
+    );
     for (volume, why) in &look.memory.heal.waits {
         let name = look.state.volume(*volume).map_or("?", |v| v.spec.name.as_str());
-        out.push(format!("volume {name}: {why}"));
+        out.push(Problem::of_volume("", name, format!(": {why}")));
     }
 }
 
@@ -239,7 +244,7 @@ fn heal_problems(look: &Look<'_>, out: &mut Vec<String>) {
 fn wish(s: &ClusterState, volume: VolumeId, why: &str) -> NodeFault {
     let name = s.volume(volume).map_or("?", |v| v.spec.name.as_str());
     let text = format!("cannot have what was asked for: {why}");
-    let fault = Fault { key: WISH.into(), subject: String::new(), text, for_ms: 0 };
+    let fault = Fault { key: WISH.into(), subject: String::new(), text, for_ms: 0, job: None };
     NodeFault { who: format!("volume {name}"), fault }
 }
 
@@ -247,7 +252,7 @@ fn wish(s: &ClusterState, volume: VolumeId, why: &str) -> NodeFault {
 fn little_room(info: &ClusterInfo) -> Option<NodeFault> {
     let percent = Some(info.memory_percent()).filter(|percent| *percent >= WARNING_PERCENT)?;
     let text = format!("uses {percent} % of its metanodes' memory; add metanodes, and volumes grow onto them");
-    let fault = Fault { key: LITTLE_ROOM.into(), subject: String::new(), text, for_ms: 0 };
+    let fault = Fault { key: LITTLE_ROOM.into(), subject: String::new(), text, for_ms: 0, job: None };
     Some(NodeFault { who: "the cluster".into(), fault })
 }
 
@@ -259,7 +264,7 @@ fn little_disk(node: &NodeStatus) -> Option<NodeFault> {
         return None;
     }
     let text = format!("has only {} MiB of disk left for new files; enlarge its disk, or add metanodes", room >> 20);
-    let fault = Fault { key: LITTLE_ROOM.into(), subject: String::new(), text, for_ms: 0 };
+    let fault = Fault { key: LITTLE_ROOM.into(), subject: String::new(), text, for_ms: 0, job: None };
     Some(NodeFault { who: format!("metanode {}", node.record.addr), fault })
 }
 
@@ -275,7 +280,7 @@ fn open_store(s: &ClusterState, store: &StoreRecord) -> Option<String> {
 }
 
 /// Whether requests to a URL leave this machine in plain text.
-fn is_open_way(endpoint: &str) -> bool {
+pub(super) fn is_open_way(endpoint: &str) -> bool {
     let Some(place) = endpoint.strip_prefix("http://") else { return false };
     let host = place.split('/').next().unwrap_or_default();
     let has_port = host.rsplit(']').next().is_some_and(|rest| rest.contains(':'));
@@ -293,7 +298,7 @@ fn removal(memory: &Memory, v: &Volume) -> VolumeRemoval {
 fn refused_once(faults: &mut Vec<NodeFault>, dead: &BTreeSet<String>) {
     let mut told = BTreeSet::new();
     faults.retain(|NodeFault { fault, .. }| {
-        fault.key != STRANGER_FAULT || (dead.contains(&fault.subject) && told.insert(fault.subject.clone()))
+        fault.key != NODE_TOKEN_FAULT || (dead.contains(&fault.subject) && told.insert(fault.subject.clone()))
     });
 }
 
@@ -310,34 +315,37 @@ fn node_faults(memory: &Memory, node: &NodeStatus, now: u64) -> Vec<NodeFault> {
 }
 
 /// Replicas that the masters have no record of. Metanodes keep them: only a tombstone destroys a replica.
-fn unknown_replicas(s: &ClusterState, memory: &Memory, nodes: &[NodeStatus], out: &mut Vec<String>) {
+fn unknown_replicas(s: &ClusterState, memory: &Memory, nodes: &[NodeStatus], out: &mut Vec<Problem>) {
     for n in nodes {
         let Some(seen) = memory.nodes.get(&n.record.id) else { continue };
         let known = |r: &&ReplicaReport| s.knows_replica(r.partition, r.replica);
         let unknown: Vec<&ReplicaReport> = seen.heartbeat.replicas.iter().filter(|r| !known(r)).collect();
         if let Some(first) = unknown.first() {
-            out.push(format!(
-                "metanode {} keeps {} replicas that the masters do not know (first: replica {} of partition {}); \
+            out.push(
+                format!(
+                    "metanode {} keeps {} replicas that the masters do not know (first: replica {} of partition {}); \
                  nothing destroys them. Have the masters lost their newest state?",
-                n.record.addr,
-                unknown.len(),
-                first.replica,
-                first.partition
-            ));
+                    n.record.addr,
+                    unknown.len(),
+                    first.replica,
+                    first.partition
+                )
+                .into(),
+            );
         }
     }
 }
 
-fn volume_problems(look: &Look<'_>, v: &Volume, out: &mut Vec<String>) {
+fn volume_problems(look: &Look<'_>, v: &Volume, out: &mut Vec<Problem>) {
     let name = &v.spec.name;
     match v.state {
         VolumeState::Creating => {
             let why = look.memory.creating.get(&v.id).map_or("its partitions are starting", |(_, why)| why.as_str());
-            out.push(format!("volume {name} is being created: {why}"));
+            out.push(Problem::of_volume("", name, format!(" is being created: {why}")));
         }
         VolumeState::Deleting => {
             if let Some(why) = look.memory.deleting.get(&v.id) {
-                out.push(format!("volume {name} is being deleted: {why}"));
+                out.push(Problem::of_volume(DELETING, name, format!(" is being deleted: {why}")));
             }
         }
         VolumeState::Ready => look.problems(v, out),

@@ -3,10 +3,11 @@
 
 use crate::{
     core::{Halt, HaltResult, Leading, halt},
-    log::MastersGroup,
-    members::{Advance, MastersChange},
+    replication::{
+        log::MastersGroup,
+        members::{Advance, MastersChange},
+    },
 };
-use fusefs_cluster_state::{ClusterState, level::MASTERS};
 use fusefs_types::{
     FsError, ReplicaId, VolumeId,
     cluster::{Fault, MasterCall, MasterMember, MasterReply, Member, MemberChange, NodeFault},
@@ -23,7 +24,7 @@ impl Leading<'_> {
     /// The masters, as a quorum of them knows them.
     pub(super) async fn list_masters(&self) -> HaltResult<MasterReply> {
         let group = self.masters_group().await?;
-        // After the question: a leader that was cut off meanwhile does not speak for the others.
+        // The barrier follows the query: a leader that was partitioned meanwhile does not speak for the others.
         self.barrier().await?;
         if group.now.settled { Ok(MasterReply::Masters(listed(&group))) } else { Err(Halt::Again) }
     }
@@ -68,14 +69,14 @@ impl Leading<'_> {
         loop {
             match self.advance_masters(&mut change).await? {
                 Advance::Done => return Ok(()),
-                Advance::HandedOver => return Err(Halt::Again),
+                Advance::Transferred => return Err(Halt::Again),
                 Advance::Refused(why) => return halt(FsError::Unavailable, format!("not now: {why}")),
                 Advance::Further => tokio::time::sleep_until(Instant::now() + PAUSE).await,
             }
         }
     }
 
-    /// Asks a master whether it joins. It writes down its number before it answers.
+    /// Asks a master whether it joins. It persists its replica number before it replies.
     async fn ask_to_join(&self, addr: &str, group: &MastersGroup) -> HaltResult<Member> {
         let call = MasterCall::JoinMasters(group.members.clone());
         let asked = self.outside.master(addr, self.own_envelope(VolumeId(0)), call).await;
@@ -145,14 +146,6 @@ impl Leading<'_> {
             );
             return halt(FsError::Conflict, text);
         }
-        if self.view(ClusterState::level) < MASTERS {
-            for m in voters.iter().filter(stays).filter(|m| m.addr != self.settings.address()) {
-                if self.ask_master(&m.addr).await.is_none_or(|(_, level)| level < MASTERS) {
-                    let text = format!("master {} must be upgraded first, or does not answer", m.addr);
-                    return halt(FsError::UpgradeNeeded, text);
-                }
-            }
-        }
         Ok(())
     }
 
@@ -187,7 +180,7 @@ impl Leading<'_> {
             "is one of {count} masters that vote; an even number survives no more failures than one master fewer. Add \
              or remove one, or repeat an interrupted `fusefs master replace`"
         );
-        let fault = Fault { key: WISH.into(), subject: String::new(), text, for_ms: 0 };
+        let fault = Fault { key: WISH.into(), subject: String::new(), text, for_ms: 0, job: None };
         let is_even = count.is_multiple_of(2) && group.now.voters.len() == 1;
         (problems, is_even.then(|| NodeFault { who: format!("master {own}"), fault }))
     }
@@ -197,7 +190,7 @@ impl Leading<'_> {
         let Ok(group) = self.masters_group().await else { return };
         let now = &group.now;
         let rests = now.settled && now.voters.len() == 1 && now.learners.is_empty();
-        if group.moved && rests && self.view(ClusterState::level) >= MASTERS {
+        if group.moved && rests {
             // What fails is tried again with the next look.
             let _ = self.change_masters_group(now.at, MemberChange::Settle).await;
         }

@@ -1,4 +1,4 @@
-//! The calls as the leader answers them.
+//! The calls as the leader serves them.
 
 mod backups;
 mod causes;
@@ -6,7 +6,9 @@ mod clients;
 mod clone_room;
 mod coding;
 mod eviction;
+mod floor;
 mod info;
+mod left_journals;
 mod masters;
 mod moves;
 mod nodes;
@@ -19,8 +21,10 @@ mod restore;
 mod restore_plan;
 mod sessions;
 mod sources;
+mod store_address;
 mod store_faults;
 mod stores;
+mod suspension;
 mod tokens;
 mod undelete;
 mod volumes;
@@ -36,9 +40,17 @@ use fusefs_types::{
 };
 
 impl Leading<'_> {
-    /// Answers a call as the leader.
-    pub(crate) async fn execute(&self, envelope: &Envelope, call: &MasterCall, ask: &Ask) -> HaltResult<MasterReply> {
+    /// Refuses programs below the floor and suspended sessions, and prepares a new cluster for its first call.
+    async fn prepare_call(&self, envelope: &Envelope, call: &MasterCall) -> HaltResult<()> {
+        floor::check_release(envelope, call)?;
         self.named().await?;
+        self.reach_floor().await?;
+        self.check_not_suspended(envelope, call)
+    }
+
+    /// Serves a call as the leader.
+    pub(crate) async fn execute(&self, envelope: &Envelope, call: &MasterCall, ask: &Ask) -> HaltResult<MasterReply> {
+        self.prepare_call(envelope, call).await?;
         match call {
             MasterCall::Register(node) => self.register(envelope, node).await,
             MasterCall::Heartbeat(h) => self.heartbeat(envelope, h).await,
@@ -57,7 +69,7 @@ impl Leading<'_> {
             MasterCall::ExpandVolume(name, capacity, inodes) => self.expand_volume(name, *capacity, *inodes).await,
             MasterCall::DeleteVolume(name, force) => self.delete_volume(name, *force, false, ask).await,
             MasterCall::GetMap(volume) => self.get_map(envelope, *volume).await,
-            MasterCall::OpenSession(request) => self.open_session(envelope, request).await,
+            MasterCall::OpenSession(request) => self.open_session(envelope, call, request).await,
             MasterCall::RenewSession(id, token, faults) => self.renew_session(envelope, *id, *token, faults).await,
             MasterCall::AttachSession(id, partition, token) => self.attach_session(*id, *partition, *token).await,
             MasterCall::CloseSession(id, token, leftovers) => self.close_session(*id, *token, *leftovers).await,
@@ -81,7 +93,7 @@ impl Leading<'_> {
             MasterCall::RemoveNode(node) => self.remove_node(node).await,
             MasterCall::ListPartitions(volume) => self.list_partitions(*volume).await,
             MasterCall::MoveReplica(partition, from, to) => self.move_replica(*partition, from, to).await,
-            MasterCall::HandOver(partition, to) => self.hand_over(*partition, to).await,
+            MasterCall::TransferLeader(partition, to) => self.transfer_leader(*partition, to).await,
             MasterCall::SetReplicas(volume, replicas) => self.set_replicas(volume, *replicas).await,
             MasterCall::ListMasters => self.list_masters().await,
             MasterCall::ChangeMasters(add, remove) => self.change_masters(add, remove).await,
@@ -97,13 +109,13 @@ impl Leading<'_> {
             MasterCall::DeleteSnapshot(name) => self.delete_snapshot(name, ask).await,
             MasterCall::ListBackups => self.list_backups().await,
             MasterCall::SetBackup(volume, every, keep) => self.set_backup(volume, *every, *keep).await,
-            MasterCall::Restore(order) => Box::pin(self.restore(order, None)).await,
             MasterCall::Points(call) => Box::pin(self.point_call(call, ask)).await,
             MasterCall::PermitDeletion(partition) => self.permit_deletion(*partition).await,
             MasterCall::SetEvictAfter(volume, seconds) => self.set_evict_after(volume, *seconds).await,
-            MasterCall::ReportBlockers(blockers) => self.take_blockers(blockers).await,
+            MasterCall::ReportBlockers(report) => self.take_blockers(report).await,
             MasterCall::Vouch(mount, attach) => self.vouch(*mount, *attach).await,
             MasterCall::MayReturn(request) => self.may_return(request).await,
+            MasterCall::ConfirmDead(r, watched_ms) => self.confirm_dead(envelope, call, r, *watched_ms).await,
         }
     }
 

@@ -4,12 +4,12 @@
 use super::replicas::Look;
 use crate::{
     core::{Halt, HaltResult, Leading, halt},
-    healing::Progress,
+    memory::healing::Progress,
 };
 use fusefs_cluster_state::{
     ClusterCommand, ClusterState,
     command::StartMove,
-    heal::{self, HealFacts, NodeFacts},
+    heal::{self, HealFacts},
     record::{Move, MoveReason, Partition},
     valid,
 };
@@ -142,7 +142,7 @@ impl Leading<'_> {
         let gone = from.is_none_or(|n| replica_on(n).is_none());
         let came = to.is_none_or(|n| replica_on(n).is_some());
         if (from.is_some() || to.is_some()) && gone && came {
-            return Ok(MasterReply::Ok); // by an earlier attempt, whose answer was lost
+            return Ok(MasterReply::Ok); // by an earlier attempt, whose reply was lost
         }
         let old = match from {
             None => None,
@@ -176,11 +176,6 @@ impl Leading<'_> {
                     format!("{} replicas move already; try again when one is done", self.settings.moves_max),
                 );
             }
-            let earlier = |n: &NodeFacts| n.silent_ms <= heal::SILENT_MS && !n.moves;
-            let earlier = p.members.iter().find(|(_, n)| facts.nodes.get(n).is_some_and(earlier));
-            if let Some(addr) = earlier.and_then(|(_, node)| s.node(*node)).map(|n| &n.addr) {
-                return halt(FsError::UpgradeNeeded, format!("metanode {addr} must be upgraded first"));
-            }
             let Some(old) = old.or_else(|| worst(s, &facts, p)) else {
                 return halt(FsError::NotFound, no_partition(p.id));
             };
@@ -194,7 +189,7 @@ impl Leading<'_> {
         })
     }
 
-    pub(super) async fn hand_over(&self, partition: PartitionId, to: &str) -> HaltResult<MasterReply> {
+    pub(super) async fn transfer_leader(&self, partition: PartitionId, to: &str) -> HaltResult<MasterReply> {
         self.barrier().await?;
         let node = self.node_if_named(to, true)?;
         let Some(p) = self.view(|s| s.partition(partition).cloned()) else {
@@ -210,10 +205,10 @@ impl Leading<'_> {
                 None => return halt(FsError::NotFound, format!("{to} has no replica of partition {partition}")),
             },
         };
-        let Ok(group) = self.orders().group_members(partition).await else {
+        let Ok(group) = self.commands().group_members(partition).await else {
             return halt(FsError::Unavailable, format!("partition {partition} has no leader that answers"));
         };
-        if group.leader != to && self.orders().have_hand_over(partition, group.leader, to).await.is_err() {
+        if group.leader != to && self.commands().request_transfer(partition, group.leader, to).await.is_err() {
             let text = format!("no other replica of partition {partition} has taken over; the old leader leads on");
             return halt(FsError::Unavailable, text);
         }
@@ -257,7 +252,6 @@ fn check_target(s: &ClusterState, facts: &HealFacts, to: NodeId) -> HaltResult<(
     let heard = facts.nodes.get(&to).filter(|n| n.silent_ms <= heal::SILENT_MS);
     match heard {
         None => halt(FsError::Unavailable, format!("metanode {addr} is unresponsive")),
-        Some(n) if !n.moves => halt(FsError::UpgradeNeeded, format!("metanode {addr} must be upgraded first")),
         Some(n) if n.full => {
             halt(FsError::NoSpace, format!("metanode {addr} is out of space, or rejected a replica a few minutes ago"))
         }
@@ -302,7 +296,7 @@ fn partition_status(look: &Look<'_>, p: &Partition) -> PartitionStatus {
 
 const SILENT: &str = "its metanode is unresponsive";
 
-/// A move for people.
+/// A move as operators see it.
 pub(super) fn move_status(look: &Look<'_>, m: &Move) -> MoveStatus {
     let s = look.state;
     let addr = |node: NodeId| s.node(node).map_or_else(String::new, |n| n.addr.clone());

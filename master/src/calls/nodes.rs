@@ -1,11 +1,10 @@
 //! Metanodes: register, heartbeat, and who may take replicas.
 
-use super::stores::check_program;
 use crate::{
     core::{Halt, HaltResult, Leading, halt},
     memory::Tally,
 };
-use fusefs_cluster_state::{ClusterCommand, ClusterState, level::ZONES, placement::Candidate, valid};
+use fusefs_cluster_state::{ClusterCommand, ClusterState, placement::Candidate, valid};
 use fusefs_types::{
     FsError, NodeId, PartitionId, ReplicaId, SessionId, Token,
     auth::ClusterToken,
@@ -16,12 +15,9 @@ use std::hash::{BuildHasher, Hash, Hasher};
 
 /// No master ever gave out so large a number for a partition or a replica: no heartbeat raises ours to it.
 const NUMBER_SANE: u64 = 1 << 48;
-/// [`Heartbeat::orders`] of metanodes that understand advice about room.
-const ORDERS_WITH_ADVICE: u32 = 3;
 
 impl Leading<'_> {
     pub(super) async fn register(&self, envelope: &Envelope, node: &NodeRecord) -> HaltResult<MasterReply> {
-        self.view(|s| s.stores().try_for_each(|store| check_program(store, node.feature_level, "this metanode")))?;
         // It has just started, perhaps so quickly that it never counted as silent.
         self.memory.lock().heal.note_calm(false, self.clock.boot_ns());
         if self.view(|s| s.node(node.id) == Some(node)) {
@@ -29,7 +25,7 @@ impl Leading<'_> {
         }
         let before = envelope.cluster.0 != 0;
         if before {
-            // The metanode was registered before. Only a leader that was cut off may not know it yet.
+            // The metanode was registered before. Only a partitioned leader may not know it yet.
             self.barrier().await?;
         }
         let known = self.view(|s| s.node(node.id).is_some());
@@ -38,7 +34,7 @@ impl Leading<'_> {
         }
         // It may be removed in this moment: then this command is refused, and the other one would let it in again.
         let update = ClusterCommand::UpdateNode(node.clone());
-        if !known || update.level() > self.view(ClusterState::level) {
+        if !known {
             self.commit(ClusterCommand::RegisterNode(node.clone())).await?;
         } else {
             match self.commit(update).await {
@@ -50,7 +46,7 @@ impl Leading<'_> {
     }
 
     pub(super) async fn heartbeat(&self, envelope: &Envelope, h: &Heartbeat) -> HaltResult<MasterReply> {
-        // A master that was cut off must not take the report: the leader that replaced it needs it.
+        // A partitioned master must not take the report: the leader that replaced it needs it.
         self.barrier().await?;
         if self.view(|s| s.node(h.node).is_none()) {
             return halt(FsError::NotFound, "this metanode is not registered; register again");
@@ -69,13 +65,14 @@ impl Leading<'_> {
         if moved {
             self.announce();
         }
-        Ok(self.moved_addresses(h.addresses).or_else(|| self.advice(h)).unwrap_or(MasterReply::Ok))
+        let news = self.suspensions_for(h).or_else(|| self.moved_addresses(h.addresses));
+        Ok(news.or_else(|| self.advice(h)).unwrap_or(MasterReply::Ok))
     }
 
-    /// How full the partitions of a metanode are, if it can be told.
+    /// How full the partitions of a metanode are.
     fn advice(&self, h: &Heartbeat) -> Option<MasterReply> {
         let memory = self.memory.lock();
-        let ratings = memory.growth.ratings.as_ref().filter(|_| h.orders >= ORDERS_WITH_ADVICE)?;
+        let ratings = memory.growth.ratings.as_ref()?;
         Some(MasterReply::Advice(self.view(|s| ratings.advice(s, h.replicas.iter().map(|r| r.partition)))))
     }
 
@@ -123,7 +120,7 @@ impl Leading<'_> {
 
     /// Remembers the zone of a metanode: it counts also while the metanode is silent.
     async fn note_zone(&self, h: &Heartbeat) -> HaltResult<()> {
-        let known = self.view(|s| s.zone(h.node) == h.zone || s.level() < ZONES);
+        let known = self.view(|s| s.zone(h.node) == h.zone);
         // A metanode does not start with such a name.
         if !known && valid::zone(&h.zone).is_ok() {
             self.commit(ClusterCommand::SetZone((h.node, h.zone.clone()))).await?;

@@ -37,7 +37,7 @@ impl Leading<'_> {
             let mut faults = faults.remove(&x.id).unwrap_or_default();
             faults.sort_by_key(|fault| fault.key != OPERATIONS_WAIT);
             faults.truncate(MOUNT_FAULTS_SHOWN);
-            let session = SessionStatus { attached: Vec::new(), ..self.session_status(x, memory, now) };
+            let session = SessionStatus { attached: Vec::new(), ..self.session_status(s, x, memory, now) };
             MountStatus { session, faults }
         };
         (all.into_iter().map(status).collect(), count)

@@ -1,7 +1,7 @@
 //! The calls of [`PointCall`].
 
 use crate::core::{Ask, Core, HaltResult, Leading};
-use fusefs_cluster_state::{ClusterCommand, command::backup::BackupCommand, level};
+use fusefs_cluster_state::{ClusterCommand, command::backup::BackupCommand};
 use fusefs_types::{
     FamilyId,
     cluster::{
@@ -30,13 +30,12 @@ impl Leading<'_> {
                 ))
             }
             PointCall::Report(family, points, catalog) => Ok(self.note_damage(*family, points, *catalog)),
-            PointCall::Restore(order, choice) => self.restore(order, Some(choice)).await,
+            PointCall::Restore(request, choice) => self.restore(request, choice).await,
         }
     }
 
     async fn pin(&self, id: u64, pin: Option<PointPin>) -> HaltResult<MasterReply> {
-        // Below its level the command is refused, which tells the caller what these masters can do.
-        if self.view(|s| s.pins().get(&id).copied() != pin || s.level() < level::UNDELETE) {
+        if self.view(|s| s.pins().get(&id).copied() != pin) {
             self.commit(ClusterCommand::Backup(BackupCommand::Pin((id, pin)))).await?;
         }
         self.memory.lock().backup.pins.insert(id, self.clock.boot_ns());

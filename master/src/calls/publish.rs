@@ -30,8 +30,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Answers when the publication's sessions have ended at every partition (PROTOCOL 11), or after
-    /// [`FENCE_PATIENCE`]: then the fence is in the masters' log, and partitions that are away get it when they return.
+    /// Replies when the publication's sessions have ended at every partition (PROTOCOL 11), or after
+    /// [`FENCE_PATIENCE`]: then the fence is in the masters' log, and unreachable partitions get it when they return.
     /// Until all have it, the publication stays, and no other node gets a volume for one node (PROTOCOL 14).
     pub(super) async fn unpublish_volume(&self, volume: &str, part: &str, node: &str) -> HaltResult<MasterReply> {
         let (volume, part, node) = (volume.to_owned(), part.to_owned(), node.to_owned());

@@ -29,10 +29,10 @@ impl Leading<'_> {
         if self.still_listening() {
             return halt(FsError::Unavailable, "this master has just begun to lead; try again in some seconds");
         }
-        let led = self.orders().group_members(partition).await.is_ok_and(|now| heal::is_led(&now));
+        let led = self.commands().group_members(partition).await.is_ok_and(|now| heal::is_led(&now));
         let one = matches!(p.members[..], [(_, node)] if on.is_none_or(|on| on == node));
         if led && one {
-            return Ok(MasterReply::Ok); // by an earlier attempt, whose answer was lost
+            return Ok(MasterReply::Ok); // by an earlier attempt, whose reply was lost
         }
         let left = Remains { led, logs: self.logs_of(&p, running) };
         let start = self.view(|s| heal::recover(s, partition, on, &left, self.now_ns()))?;
@@ -67,8 +67,8 @@ impl Leading<'_> {
         let Some(member) = member else {
             return halt(FsError::NotFound, format!("{on} has no replica of partition {partition}"));
         };
-        let order = NodeCall::RestartReplica(partition, member.replica);
-        match self.orders().order(&member.addr, p.volume, order).await {
+        let command = NodeCall::RestartReplica(partition, member.replica);
+        match self.commands().send_to(&member.addr, p.volume, command).await {
             Ok(_) => Ok(MasterReply::Ok),
             Err(r) => halt(
                 r.error,

@@ -5,8 +5,12 @@ use fusefs_cluster_state::{
     ClusterState,
     record::{Partition, Volume},
 };
-use fusefs_types::{NodeId, ReplicaId, problems::FILES_WAIT};
+use fusefs_types::{
+    NodeId, ReplicaId,
+    problems::{LEADERLESS, Problem},
+};
 
+const FILES_WAIT: &str = "I/O is blocked";
 /// A replica that is behind its leader and gets no further for this long is named.
 const STUCK_MS: u64 = 10_000;
 /// So many deleted files that wait for sessions are a problem.
@@ -70,7 +74,7 @@ impl Look<'_> {
         (up < of, up <= of / 2 || self.leaderless(p))
     }
 
-    /// Whether no replica leads a partition. A new leading master hears from the metanodes first.
+    /// Whether no replica leads a partition. A new leading master waits for the metanodes' reports first.
     fn leaderless(&self, p: &Partition) -> bool {
         !self.memory.leaders.contains_key(&p.id) && self.memory.must_be_listed(p.volume, self.now)
     }
@@ -99,33 +103,36 @@ impl Look<'_> {
     }
 
     /// Problems of a ready volume.
-    pub(super) fn problems(&self, v: &Volume, out: &mut Vec<String>) {
+    pub(super) fn problems(&self, v: &Volume, out: &mut Vec<Problem>) {
         let name = &v.spec.name;
         for p in v.partitions.iter().filter_map(|id| self.state.partition(*id)) {
             let Members { up, of, why } = self.members(p);
             let why = if why.is_empty() { String::new() } else { format!(": {}", why.join("; ")) };
             // What only follows from silent metanodes is in their lines.
             if self.leaderless(p) && (up > of / 2 || !why.is_empty()) {
-                out.push(format!("volume {name}: partition {} has no leader; {FILES_WAIT}{why}", p.id));
+                out.push(Problem::of_volume(
+                    LEADERLESS,
+                    name,
+                    format!(": partition {} has no leader; {FILES_WAIT}{why}", p.id),
+                ));
             } else if !why.is_empty() {
-                out.push(format!("volume {name}: partition {} has {up} of {of} replicas{why}", p.id));
+                out.push(Problem::of_volume("", name, format!(": partition {} has {up} of {of} replicas{why}", p.id)));
             }
         }
         self.orphans(v, out);
     }
 
-    fn orphans(&self, v: &Volume, out: &mut Vec<String>) {
+    fn orphans(&self, v: &Volume, out: &mut Vec<Problem>) {
         let leaders = v.partitions.iter().filter_map(|p| self.memory.leaders.get(p));
         let (mut count, mut age_ms) = (0, 0);
         leaders.for_each(|l| (count, age_ms) = (count + l.usage.orphans, age_ms.max(l.orphan_ms)));
         if count >= ORPHANS_MANY || (count >= ORPHANS_OLD.0 && age_ms >= ORPHANS_OLD.1) {
-            out.push(format!(
-                "volume {}: {count} deleted files wait, the oldest for {} min, because clients have them open or do \
-                 not answer; `fusefs volume show {}` lists the clients",
-                v.spec.name,
-                age_ms / 60_000,
-                v.spec.name
-            ));
+            let (name, minutes) = (&v.spec.name, age_ms / 60_000);
+            let rest = format!(
+                ": {count} deleted files wait, the oldest for {minutes} min, because clients have them open or do not \
+                 answer; `fusefs volume show {name}` lists the clients"
+            );
+            out.push(Problem::of_volume("", name, rest));
         }
     }
 }

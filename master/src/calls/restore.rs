@@ -5,15 +5,17 @@ use super::restore_plan::RestorePlan;
 use crate::{
     catalogs::{self, StoredFamily},
     core::{HaltResult, Leading, halt, refuse},
-    owner_note::{self, OwnerNote},
-    stores::WholeStore,
+    stores::{
+        WholeStore,
+        owner_note::{self, OwnerNote},
+    },
 };
 use bytes::Bytes;
 use fusefs_cluster_state::{
-    BranchId, ClusterCommand, ClusterState,
+    BranchId, ClusterCommand,
     command::backup::{BackupCommand, ReviveVolume},
     family::Family,
-    level, placement, store_place, valid,
+    placement, store_place, valid,
 };
 use fusefs_data_path::{
     StoreError,
@@ -21,7 +23,7 @@ use fusefs_data_path::{
 };
 use fusefs_types::{
     FamilyId, FsError, StoreId,
-    backup::{RestoreOrder, VolumeBackups},
+    backup::{RestoreRequest, VolumeBackups},
     cluster::{MasterRefusal, MasterReply, StoreCredentials, StoreRecord, point_call::RestoreChoice},
     limits,
     problems::lasting,
@@ -52,22 +54,16 @@ impl Leading<'_> {
         Ok(self.stores.credentials(store).await.map_err(|r| refuse(FsError::Invalid, r.message))?)
     }
 
-    pub(super) async fn restore(
-        &self,
-        order: &RestoreOrder,
-        choice: Option<&RestoreChoice>,
-    ) -> HaltResult<MasterReply> {
-        let store = Box::pin(self.with_keyring(&StoreRecord { id: StoreId(0), ..order.store.clone() })).await?;
-        let order = &RestoreOrder { store, ..order.clone() };
+    pub(super) async fn restore(&self, request: &RestoreRequest, choice: &RestoreChoice) -> HaltResult<MasterReply> {
+        let store = Box::pin(self.with_keyring(&StoreRecord { id: StoreId(0), ..request.store.clone() })).await?;
+        let request = &RestoreRequest { store, ..request.clone() };
         let _one = self.restoring.lock().await;
         self.barrier().await?;
-        self.raise_if_new().await;
-        self.check_sse_level(&order.store).await?;
-        Box::pin(self.admit_coding(&order.store)).await?;
-        let store = self.stores.open_whole(order.store.clone()).await?;
-        let plan = self.plan_restore(&store, order, choice).await?;
+        Box::pin(self.admit_coding(&request.store)).await?;
+        let store = self.stores.open_whole(request.store.clone()).await?;
+        let plan = self.plan_restore(&store, request, choice).await?;
         let note = OwnerNote::read(&*store.objects).await.map_err(|e| unreadable(&store, &e))?;
-        if order.dry_run {
+        if request.dry_run {
             let mut all: Vec<_> = plan.chosen.iter().flat_map(StoredFamily::status).chain(plan.left_out).collect();
             for name in note.unsaved.into_iter().filter(|name| self.view(|s| s.live_volume(name).is_none())) {
                 let trouble = "it had no restore point, and does not come back".to_owned();
@@ -75,17 +71,17 @@ impl Leading<'_> {
             }
             return Ok(MasterReply::Backups(all));
         }
-        let generation = self.take_over(&store, &plan, note.at_ns, order.force).await?;
+        let generation = self.take_over(&store, &plan, note.at_ns, request.force).await?;
         // From here on the old cluster drops no point that its newest catalog has.
-        let RestorePlan { chosen: found, left_out, .. } = self.plan_restore(&store, order, choice).await?;
-        let id = match self.view(|s| s.store_at(&order.store).map(|known| known.id)) {
+        let RestorePlan { chosen: found, left_out, .. } = self.plan_restore(&store, request, choice).await?;
+        let id = match self.view(|s| s.store_at(&request.store).map(|known| known.id)) {
             Some(id) => id,
-            None => match self.add_store(&order.store, true).await? {
+            None => match self.add_store(&request.store, true).await? {
                 MasterReply::Store(added) => added.id,
                 _ => return halt(FsError::Io, "the store was not added"),
             },
         };
-        self.check_same_key(&order.store)?;
+        self.check_same_key(&request.store)?;
         for family in self.unknown(&found).filter_map(|stored| stored.family.as_ref()) {
             self.adopt(family, id, generation).await?;
         }
@@ -93,7 +89,7 @@ impl Leading<'_> {
             self.news().await;
         }
         let families: BTreeSet<FamilyId> = found.iter().map(|stored| stored.newest.family).collect();
-        for (branch, point) in self.to_revive(&families, order)? {
+        for (branch, point) in self.to_revive(&families, request)? {
             self.revive(branch, point).await?;
         }
         let mut all = self.backups_of(|family| families.contains(&family));
@@ -110,22 +106,21 @@ impl Leading<'_> {
     async fn plan_restore(
         &self,
         store: &WholeStore,
-        order: &RestoreOrder,
-        choice: Option<&RestoreChoice>,
+        request: &RestoreRequest,
+        choice: &RestoreChoice,
     ) -> HaltResult<RestorePlan> {
-        if self.view(ClusterState::level) < level::POINTS {
-            return halt(FsError::UpgradeNeeded, "a restore needs all masters of the cluster, with this version");
-        }
-        let found = catalogs::read_chosen(&*store.objects, None, choice.and_then(|choice| choice.generation)).await;
+        let found = catalogs::read_chosen(&*store.objects, None, choice.generation).await;
         let found = found.map_err(|e| unreadable(store, &e))?;
         if found.is_empty() {
             return halt(FsError::NotFound, format!("{} has no backups", store_place(&store.record)));
         }
-        self.view(|s| s.store_at(&order.store).map_or_else(|| s.existing_store(&order.store).map(drop), |_| Ok(())))?;
-        self.check_same_key(&order.store)?;
-        let plan = self.view(|s| RestorePlan::new(s, found, (order, choice), self.now_ns()))?;
+        self.view(|s| {
+            s.store_at(&request.store).map_or_else(|| s.existing_store(&request.store).map(drop), |_| Ok(()))
+        })?;
+        self.check_same_key(&request.store)?;
+        let plan = self.view(|s| RestorePlan::new(s, found, (request, choice), self.now_ns()))?;
         self.view(|s| plan.chosen.iter().flat_map(|stored| &stored.family).try_for_each(|f| s.admit_sources(f)))?;
-        self.view(|s| s.check_no_source_in(&order.store))?;
+        self.view(|s| s.check_no_source_in(&request.store))?;
         Ok(plan)
     }
 
@@ -177,14 +172,14 @@ impl Leading<'_> {
     }
 
     /// Branches that need a volume, or whose volume is to start from another point, each with its point.
-    fn to_revive(self, families: &BTreeSet<FamilyId>, order: &RestoreOrder) -> HaltResult<Vec<(BranchId, u64)>> {
+    fn to_revive(self, families: &BTreeSet<FamilyId>, request: &RestoreRequest) -> HaltResult<Vec<(BranchId, u64)>> {
         let memory = self.memory.lock();
         self.view(|s| {
             let mut all = Vec::new();
             for family in s.families().filter(|family| families.contains(&family.id)) {
                 for (number, branch) in family.branches.iter().filter(|(_, branch)| !branch.deleted) {
                     let name = &branch.spec.name;
-                    let chosen = order.points.iter().find(|(volume, _)| volume == name).map(|(_, point)| *point);
+                    let chosen = request.points.iter().find(|(volume, _)| volume == name).map(|(_, point)| *point);
                     let point = match (chosen, branch.seed) {
                         _ if branch.is_unplaced() => chosen.or(family.newest(branch)),
                         (Some(chosen), Some(seed)) if chosen != seed => {

@@ -11,7 +11,7 @@ use fusefs_cluster_state::{
 };
 use fusefs_types::{
     FsError,
-    backup::{BackedVolume, RestoreOrder, VolumeBackups},
+    backup::{BackedVolume, RestoreRequest, VolumeBackups},
     cluster::{MasterRefusal, point_call::RestoreChoice},
 };
 use std::{cmp::Reverse, collections::BTreeSet};
@@ -33,24 +33,21 @@ pub(super) struct RestorePlan {
 }
 
 impl RestorePlan {
-    /// Without a `choice`, any obstacle refuses the whole restore: such a caller would not report what is left out.
     pub fn new(
         s: &ClusterState,
         mut found: Vec<StoredFamily>,
-        (order, choice): (&RestoreOrder, Option<&RestoreChoice>),
+        (request, choice): (&RestoreRequest, &RestoreChoice),
         now_ns: u64,
     ) -> Result<RestorePlan, MasterRefusal> {
         rename_outdated(s, &mut found);
         let generation = found.iter().filter(|f| s.family(f.id()).is_none()).map(|f| f.newest.generation).max();
         let newest_ns = found.iter().flat_map(|stored| &stored.family).map(newest_ns).max().unwrap_or(0);
-        if let Some(choice) = choice {
-            narrow(&mut found, choice)?;
-        }
-        check_points(s, &found, order)?;
+        narrow(&mut found, choice)?;
+        check_points(s, &found, request)?;
         let (mut plan, mut first) =
             (RestorePlan { chosen: Vec::new(), left_out: Vec::new(), generation, newest_ns }, None);
         for stored in found {
-            let Some(refusal) = obstacle(s, &stored, order).or_else(|| source_clash(s, &stored, &plan.chosen)) else {
+            let Some(refusal) = obstacle(s, &stored, request).or_else(|| source_clash(s, &stored, &plan.chosen)) else {
                 plan.chosen.push(stored);
                 continue;
             };
@@ -60,7 +57,7 @@ impl RestorePlan {
         }
         let has_work = plan.chosen.iter().any(|f| s.family(f.id()).is_none_or(|known| is_underway(s, known, now_ns)));
         match first {
-            Some(refusal) if choice.is_none() || !has_work => Err(refusal),
+            Some(refusal) if !has_work => Err(refusal),
             None if !has_work => {
                 Err(refuse(FsError::Exists, format!("nothing was restored: this cluster has these volumes; {HINT}")))
             }
@@ -100,8 +97,8 @@ fn narrow(found: &mut Vec<StoredFamily>, choice: &RestoreChoice) -> Result<(), M
     Ok(())
 }
 
-fn check_points(s: &ClusterState, found: &[StoredFamily], order: &RestoreOrder) -> Result<(), MasterRefusal> {
-    for (name, number) in &order.points {
+fn check_points(s: &ClusterState, found: &[StoredFamily], request: &RestoreRequest) -> Result<(), MasterRefusal> {
+    for (name, number) in &request.points {
         let mut branches = found.iter().flat_map(StoredFamily::branches).filter(|b| !b.deleted && b.spec.name == *name);
         if !branches.any(|branch| branch.points.contains_key(number) || branch.base == Some(*number)) {
             return Err(refuse(FsError::NotFound, format!("no restore point {}@{number}", valid::clip(name))));
@@ -127,11 +124,11 @@ fn is_underway(s: &ClusterState, family: &Family, now_ns: u64) -> bool {
     family.generation > 0 && family.branches.values().any(|b| !b.deleted && (!b.is_ready() || is_recent(b)))
 }
 
-fn obstacle(s: &ClusterState, stored: &StoredFamily, order: &RestoreOrder) -> Option<MasterRefusal> {
+fn obstacle(s: &ClusterState, stored: &StoredFamily, request: &RestoreRequest) -> Option<MasterRefusal> {
     if s.family(stored.id()).is_some() {
         return None;
     }
-    if let Some(trouble) = if order.skip_damaged { stored.fork.clone() } else { stored.trouble() } {
+    if let Some(trouble) = if request.skip_damaged { stored.fork.clone() } else { stored.trouble() } {
         return Some(refuse(FsError::Corrupt, trouble));
     }
     let taken =

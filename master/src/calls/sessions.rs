@@ -2,8 +2,7 @@
 
 use crate::{
     core::{Ask, ENDED, Halt, HaltResult, Leading, MasterCaller, halt},
-    memory::Memory,
-    opening::ProposedSession,
+    memory::{Memory, opening::ProposedSession},
 };
 use bytes::Bytes;
 use fusefs_cluster_state::{ClusterCommand, ClusterOutcome, ClusterState, command, level, record::Session};
@@ -11,38 +10,50 @@ use fusefs_types::{
     FsError, Ino, PartitionId, SessionId, Token, VolumeId,
     auth::{ClusterToken, MountClaim, SessionLimits, same_bytes},
     cluster::{
-        Fault, LeaseGrant, MasterReply, Publication, SessionGrant, SessionRequest, SessionStatus, StoreCredentials,
-        StoreRecord, StoreSts, VolumeState,
+        Fault, LeaseGrant, MasterCall, MasterReply, Publication, SessionAccess, SessionGrant, SessionRequest,
+        SessionStatus, StoreCredentials, StoreRecord, StoreSts, VolumeState,
     },
     limits,
     ops::Envelope,
 };
 
-pub(super) const WITHDRAWN: &str = "the volume is not attached to this node any more";
+const WITHDRAWN: &str = "the volume is not attached to this node any more";
 
 impl Leading<'_> {
-    pub(super) async fn open_session(&self, envelope: &Envelope, r: &SessionRequest) -> HaltResult<MasterReply> {
+    /// Checks that the caller may have this session. Returns the only volume that it may be of (None = any), and the ID
+    /// of the caller's access token (0 = none).
+    pub(super) async fn check_opener(
+        &self,
+        envelope: &Envelope,
+        call: &MasterCall,
+        r: &SessionRequest,
+    ) -> HaltResult<(Option<VolumeId>, u64)> {
         // A mount token may have ended since the call was let in: without its claim it must not pass for more.
-        let only = match self.authenticate(envelope)? {
-            MasterCaller::Known(_) => None,
+        Ok(match self.authenticate_for(envelope, call)? {
+            MasterCaller::Known(_) => (None, 0),
             MasterCaller::Mount(claim) => {
                 self.check_claim(&claim, r).await?;
-                Some(claim.volume)
+                (Some(claim.volume), 0)
             }
-            MasterCaller::Access(claim) => self.check_access(&claim, r).await?,
-        };
+            MasterCaller::Access(claim) => (self.check_access(&claim, r).await?, claim.id),
+        })
+    }
+
+    pub(super) async fn open_session(
+        &self,
+        envelope: &Envelope,
+        call: &MasterCall,
+        r: &SessionRequest,
+    ) -> HaltResult<MasterReply> {
+        let (only, access_token) = self.check_opener(envelope, call, r).await?;
         if let Some(why) = self.view(|s| s.live_volume(&r.volume).map(|v| v.store)).and_then(|s| self.taken_over(s))
             && !r.read_only
         {
             return halt(FsError::Stale, why);
         }
-        self.check_reads_imports(envelope, &r.volume)?;
         let resume = r.session.0 != 0;
         // A mount that gets no keys never learns of its session, and could not close it.
         let part = |s: &ClusterState| s.live_volume(&r.volume).and_then(|v| s.store_of(v.id, v.store));
-        if let Some(part) = self.view(part) {
-            super::stores::check_program(&part, envelope.feature_level, "this client")?;
-        }
         if let Some(part) = self.view(part).filter(|_| !resume) {
             self.stores.mount_credentials(&part, self.view(|s| sts_of(s, &part)), r.read_only).await?;
         }
@@ -64,7 +75,11 @@ impl Leading<'_> {
             // one that has been silent for as long as this master leads.
             self.heard(session, &[]);
         }
-        let opened = self.commit(ClusterCommand::OpenSession(open)).await;
+        let command = match self.view(ClusterState::level) >= level::TOKEN_USES {
+            true => ClusterCommand::OpenSessionWith((open, access_token)),
+            false => ClusterCommand::OpenSession(open),
+        };
+        let opened = self.commit(command).await;
         if !matches!(opened, Err(Halt::Again)) {
             self.opening.lock().decided(session);
         }
@@ -74,7 +89,7 @@ impl Leading<'_> {
                 if only.is_some_and(|only| volume.is_some_and(|v| v != only)) {
                     return halt(FsError::Fenced, WITHDRAWN); // another volume got the name in this moment
                 }
-                self.note_level(envelope, session);
+                self.memory.lock().builds.sessions.insert(session, envelope.build);
                 self.grant(session, token).await
             }
             _ => halt(FsError::Io, "the masters' log answered something else than was asked"),
@@ -87,7 +102,7 @@ impl Leading<'_> {
         self.barrier().await?;
         self.view(|s| {
             if s.volume(claim.volume).is_none_or(|v| v.state == VolumeState::Deleting) {
-                return halt(FsError::Fenced, WITHDRAWN); // a client that is restarted answers ESTALE, and asks no more
+                return halt(FsError::Fenced, WITHDRAWN); // a restarted client returns ESTALE, and does not retry
             }
             if s.live_volume(&r.volume).is_none_or(|v| v.id != claim.volume) {
                 return halt(FsError::Unauthenticated, "the mount token is for another volume");
@@ -200,17 +215,8 @@ impl Leading<'_> {
     /// Empty without a cluster token.
     fn session_secret(&self, session: SessionId, volume: VolumeId) -> Bytes {
         let Some(token) = self.common_token() else { return Bytes::new() };
-        let limits = if self.limits_are_known() { self.view(|s| limits(s, session)) } else { SessionLimits::default() };
+        let limits = self.view(|s| limits(s, session));
         token.limited_secret(session, volume, &limits)
-    }
-
-    /// Whether all masters and all living metanodes understand secrets with limits. Servers of earlier versions would
-    /// refuse them. Later the next renewal brings such a secret.
-    fn limits_are_known(&self) -> bool {
-        let (memory, now) = (self.memory.lock(), self.clock.boot_ns());
-        let lives = |node| memory.silent_ms(node, now) <= self.settings.node_silent_ms;
-        let earlier = memory.without_limits.iter().any(|node| lives(*node));
-        !earlier && self.view(ClusterState::level) >= level::ACCESS_AND_RECOVERY
     }
 
     pub(super) async fn renew_session(
@@ -233,14 +239,27 @@ impl Leading<'_> {
             return halt(FsError::Unavailable, "this mount reaches no metanode, and others wait for it");
         }
         self.heard(session, faults);
-        self.note_level(envelope, session);
+        self.memory.lock().builds.sessions.insert(session, envelope.build);
         let map_generation = volume.as_ref().map_or(0, |v| v.generation);
         let secret = volume.as_ref().map_or_else(Bytes::new, |v| self.session_secret(session, v.id));
         let stays = same_bytes(&secret, &envelope.credential) || self.waits_for_tokens();
         let secret = if stays { Bytes::new() } else { secret };
+        let store = volume.as_ref().and_then(|v| self.view(|s| s.store_of(v.id, v.store)));
+        let upload_tag = store.map(|store| store.upload_tag()).unwrap_or_default();
+        let wants_store_access = self.memory.lock().at_old_address.contains(&session);
         // Not inside the view: other calls lock the memory first and look at the state then.
         let space = volume.map(|v| v.record(self.memory.lock().usage(&v.partitions)).space());
-        Ok(MasterReply::Lease(LeaseGrant { ms: self.settings.lease_ms, map_generation, space, secret }))
+        let wants_token =
+            token.attach == 0 && self.view(|s| s.level() >= level::TOKEN_USES && s.token_of(session).is_none());
+        Ok(MasterReply::Lease(LeaseGrant {
+            ms: self.settings.lease_ms,
+            map_generation,
+            space,
+            secret,
+            wants_token,
+            upload_tag,
+            wants_store_access,
+        }))
     }
 
     pub(super) async fn attach_session(&self, s: SessionId, p: PartitionId, token: Token) -> HaltResult<MasterReply> {
@@ -287,10 +306,10 @@ impl Leading<'_> {
         self.revoke_session(session, ask).await
     }
 
-    /// Answers "fenced" when every attached partition has fenced the session (PROTOCOL 11); until then the call waits.
+    /// Replies "fenced" when every attached partition has fenced the session (PROTOCOL 11); until then the call waits.
     pub(super) async fn revoke_session(&self, session: SessionId, ask: &Ask) -> HaltResult<MasterReply> {
         self.barrier().await?;
-        if !ask.repeated && self.view(|s| s.session(session).is_none() && !s.has_lapsed(session)) {
+        if !ask.repeated && self.view(|s| s.session(session).is_none() && !s.has_expired(session)) {
             return halt(FsError::NotFound, format!("no session {session}"));
         }
         self.end(session, None, 0).await?;
@@ -321,21 +340,23 @@ impl Leading<'_> {
 
     pub(super) async fn sessions_of(&self, partition: PartitionId) -> HaltResult<MasterReply> {
         self.barrier().await?;
-        Ok(MasterReply::Sessions(self.session_list(|s| s.attached.contains(&partition))))
+        Ok(MasterReply::Sessions(self.session_list(|_, x| x.attached.contains(&partition))))
     }
 
     pub(super) async fn list_sessions(&self, volume: VolumeId) -> HaltResult<MasterReply> {
         self.barrier().await?;
-        Ok(MasterReply::Sessions(self.session_list(|s| s.volume == volume)))
+        Ok(MasterReply::Sessions(self.session_list(|_, x| x.volume == volume)))
     }
 
-    fn session_list(&self, wanted: impl Fn(&Session) -> bool) -> Vec<SessionStatus> {
+    pub(super) fn session_list(&self, wanted: impl Fn(&ClusterState, &Session) -> bool) -> Vec<SessionStatus> {
         let memory = self.memory.lock();
         let now = self.clock.boot_ns();
-        self.view(|s| s.sessions().filter(|x| wanted(x)).map(|x| self.session_status(x, &memory, now)).collect())
+        self.view(|s| s.sessions().filter(|x| wanted(s, x)).map(|x| self.session_status(s, x, &memory, now)).collect())
     }
 
-    pub(super) fn session_status(&self, x: &Session, memory: &Memory, now: u64) -> SessionStatus {
+    pub(super) fn session_status(&self, s: &ClusterState, x: &Session, memory: &Memory, now: u64) -> SessionStatus {
+        let name = |token| s.token(token).map(|record| record.note.clone()).unwrap_or_default();
+        let access = |token| SessionAccess { token, name: name(token), suspended: s.suspended().contains(&x.id) };
         SessionStatus {
             session: x.id,
             volume: x.volume,
@@ -345,6 +366,7 @@ impl Leading<'_> {
             silent_ms: memory.idle_ms(x.id, now),
             attached: x.attached.iter().copied().collect(),
             ending: x.ending.is_some(),
+            access: s.token_of(x.id).map(access),
         }
     }
 }

@@ -1,22 +1,19 @@
 //! Sources of imported files (`docs/design/import.md`).
 
-use crate::{
-    core::{HaltResult, Leading, halt, refuse},
-    key_survey::KeySurvey,
-};
-use fusefs_cluster_state::{ClusterCommand, ClusterState, command::sources::SourceCommand, level, store_place, valid};
+use crate::core::{HaltResult, Leading, halt, key_survey::KeySurvey, refuse};
+use fusefs_cluster_state::{ClusterCommand, ClusterState, command::sources::SourceCommand, store_place, valid};
 use fusefs_data_path::{
     ExternalError,
     object::{
-        WRONG_REGION,
         source::ListCursor,
+        source_keys,
         sources::{self, SourceAccess},
     },
 };
 use fusefs_types::{
-    FsError, SessionId, StoreId, VolumeId,
-    cluster::{CheckDepth, IMPORTER, MasterReply, SourceCall, SourceRecord, StoreRecord},
-    external::IMPORT_LEVEL,
+    Failure, FsError, StoreFault, StoreId, VolumeId,
+    cluster::MasterRefusal,
+    cluster::{CheckDepth, IMPORTER, MasterReply, SourceCall, SourceRecord, StoreCredentials, StoreRecord, StoreSts},
     ops::Envelope,
 };
 use std::time::Duration;
@@ -24,10 +21,13 @@ use std::time::Duration;
 /// How long a new source may take for its listing.
 const PROBE_MAX: Duration = Duration::from_secs(20);
 
-async fn probe(access: &SourceAccess) -> Result<(), String> {
+async fn probe(access: &SourceAccess) -> Result<(), Failure> {
     let listed = async { sources::open(access)?.list("", &ListCursor::Objects(None)).await.map(drop) };
     let listed = tokio::time::timeout(PROBE_MAX, listed).await.map_err(|_| "it does not respond")?;
-    listed.map_err(|error: ExternalError| error.to_string())
+    listed.map_err(|error| match error {
+        ExternalError::Source(error) => error.of(access.0.id),
+        other => other.to_string().into(),
+    })
 }
 
 impl Leading<'_> {
@@ -38,10 +38,7 @@ impl Leading<'_> {
             SourceCall::Access(name) => return self.access_to(self.view(|s| s.source(&name).cloned())?).await,
             SourceCall::Add(source) => SourceCommand::Add(self.probed(source).await?),
             SourceCall::Remove(name, free) => SourceCommand::Remove((name, free)),
-            SourceCall::Link(name, volume) => {
-                self.check_readers(volume)?;
-                SourceCommand::Link((name, volume))
-            }
+            SourceCall::Link(name, volume) => SourceCommand::Link((name, volume)),
             SourceCall::Finish(name, volume) => SourceCommand::Finish((name, volume)),
         };
         {
@@ -63,8 +60,6 @@ impl Leading<'_> {
     /// The source with the region in which it can be listed.
     async fn probed(&self, mut source: SourceRecord) -> HaltResult<SourceRecord> {
         (source.place.id, source.place.probe) = (StoreId(0), Vec::new());
-        self.raise_if_new().await;
-        self.check_level(level::SOURCES)?;
         self.view(|s| s.check_source(&source))?;
         let keys = self.stores.source_credentials(&source).await.map_err(|r| refuse(FsError::Invalid, r.message))?;
         if !source.is_anonymous {
@@ -72,16 +67,57 @@ impl Leading<'_> {
         }
         let mut access = (source.place.clone(), keys);
         let mut listed = probe(&access).await;
-        if listed.as_ref().is_err_and(|why| why.contains(WRONG_REGION))
+        if listed.as_ref().is_err_and(|why| why.store_fault() == Some(StoreFault::WrongRegion))
             && let Some(region) = sources::other_region(&access).await
         {
             access.0.region = region;
             listed = probe(&access).await;
         }
-        match listed {
-            Ok(()) => Ok(SourceRecord { place: access.0, ..source }),
-            Err(why) => halt(FsError::Invalid, format!("{} cannot be listed: {why}", store_place(&source.place))),
+        if let Err(why) = listed {
+            let text = format!("{} cannot be listed: {why}", store_place(&source.place));
+            return Err(MasterRefusal { cause: why.cause, ..refuse(FsError::Invalid, text) }.into());
         }
+        if source.sts.is_none() && !source.is_anonymous {
+            source.sts = Box::pin(self.find_sts(&access)).await?;
+        }
+        Ok(SourceRecord { place: access.0, ..source })
+    }
+
+    /// An STS that gives read-only keys for a source: that of a store with the same keys, or else the bucket's own.
+    /// Without one, mounts get the source's keys, which must not undo the per-volume credentials of such a store.
+    async fn find_sts(&self, (place, own): &SourceAccess) -> HaltResult<Option<StoreSts>> {
+        let shared = self.confined_store_with(place, own).await;
+        let own_sts = (!place.is_aws()).then(StoreSts::default); // AWS needs a role
+        let Some(sts) = shared.as_ref().map(|(_, sts)| sts.clone()).or(own_sts) else { return Ok(None) };
+        let listed = match source_keys(place, own, &sts).await {
+            Ok(keys) => probe(&(place.clone(), keys)).await,
+            Err(error) => Err(error.of(place.id)),
+        };
+        let Err(why) = listed else { return Ok(Some(sts)) };
+        // A repeated call succeeds, and takes no STS away.
+        let known = self.view(|s| s.source(&place.name).ok().cloned());
+        match (known.filter(|known| known.place == *place), shared) {
+            (Some(known), _) => Ok(known.sts),
+            (None, None) => Ok(None),
+            (None, Some((store, _))) => {
+                let risk = format!("mounts would get the keys of the whole store {store} for source {}", place.name);
+                let remedy = "Give the source a --credential or a --role of its own";
+                halt(FsError::Invalid, format!("{risk}, as the store's STS gives none for it: {why}. {remedy}"))
+            }
+        }
+    }
+
+    /// The name and the STS of a store that has per-volume credentials, and the same keys as a source.
+    async fn confined_store_with(&self, place: &StoreRecord, own: &StoreCredentials) -> Option<(String, StoreSts)> {
+        let confined =
+            |s: &ClusterState| Vec::from_iter(s.stores().filter_map(|x| Some((x.clone(), s.sts(x.id)?.clone()))));
+        for (store, sts) in self.view(confined) {
+            let is_same = |keys: StoreCredentials| keys.access_key == own.access_key;
+            if store.credential == place.credential || self.stores.bucket_credentials(&store).await.is_ok_and(is_same) {
+                return Some((store.name, sts));
+            }
+        }
+        None
     }
 
     /// Any master may lead next. Keys from the environment may be each machine's own.
@@ -112,53 +148,5 @@ impl Leading<'_> {
             Some(source) => self.access_to(source).await,
             None => halt(FsError::NotFound, format!("the volume has no source named {}", valid::clip(name))),
         }
-    }
-
-    pub(super) fn note_level(&self, envelope: &Envelope, session: SessionId) {
-        let mut memory = self.memory.lock();
-        memory.builds.sessions.insert(session, envelope.build);
-        let levels = &mut memory.client_levels;
-        if levels.insert(session, envelope.feature_level).is_none() && levels.len().is_power_of_two() {
-            self.view(|s| levels.retain(|id, _| s.session(*id).is_some()));
-        }
-    }
-
-    /// Refuses a client that would fail at each imported file.
-    pub(super) fn check_reads_imports(&self, envelope: &Envelope, volume: &str) -> HaltResult<()> {
-        let has_sources = |s: &ClusterState| Some(!s.branch_of(s.live_volume(volume)?.id)?.0.sources.is_empty());
-        if envelope.feature_level < IMPORT_LEVEL && self.view(has_sources) == Some(true) {
-            return halt(FsError::UpgradeNeeded, format!("volume {volume} has imported files; upgrade this client"));
-        }
-        Ok(())
-    }
-
-    /// Refuses an import while a mount of the family, or a partition of the volume, cannot take it.
-    fn check_readers(&self, volume: VolumeId) -> HaltResult<()> {
-        let memory = self.memory.lock();
-        self.view(|s| {
-            let family = |volume| s.branch_of(volume).map(|(family, _)| family.id).ok_or(volume);
-            let open = || s.sessions().filter(|x| x.ending.is_none() && family(x.volume) == family(volume));
-            let earlier = open().filter(|x| memory.client_levels.get(&x.id).is_some_and(|level| *level < IMPORT_LEVEL));
-            let names: Vec<String> = earlier.take(10).map(|x| valid::clip(&x.client)).collect();
-            if !names.is_empty() {
-                return halt(FsError::UpgradeNeeded, format!("upgrade these mounts first: {}", names.join("; ")));
-            }
-            let is_first = s.branch_of(volume).is_none_or(|(family, _)| family.sources.is_empty());
-            if let Some(x) =
-                open().find(|x| is_first && x.client != IMPORTER && !memory.client_levels.contains_key(&x.id))
-            {
-                let why =
-                    format!("mount {} does not respond, and may be too old for an import", valid::clip(&x.client));
-                return halt(FsError::Unavailable, why);
-            }
-            let mut partitions = s.volume(volume).into_iter().flat_map(|v| &v.partitions);
-            match partitions.find(|p| memory.leaders.get(p).is_none_or(|leader| leader.level < IMPORT_LEVEL)) {
-                Some(p) => halt(
-                    FsError::Unavailable,
-                    format!("partition {p} has no leader, or its metanodes have not run this version for long enough"),
-                ),
-                None => Ok(()),
-            }
-        })
     }
 }

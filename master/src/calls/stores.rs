@@ -1,20 +1,18 @@
 //! Object stores.
 
+use super::info::is_open_way;
 use crate::{
-    core::{Ask, ENDED, HaltResult, Leading, MasterCaller, halt},
-    key_survey::probe_others,
-    marker,
-    stores::unusable,
+    core::{Ask, ENDED, HaltResult, Leading, MasterCaller, halt, key_survey::probe_others},
+    stores::{marker, sts_check, unusable},
 };
 use fusefs_cluster_state::{
-    ClusterCommand, ClusterOutcome, ClusterState, Reject, command::RemoveStore, level, record::Session, store_place,
-    valid,
+    ClusterCommand, ClusterOutcome, ClusterState, Reject, command::RemoveStore, record::Session, store_place, valid,
 };
-use fusefs_data_path::object::probe::check_address;
+use fusefs_data_path::object::{check_part_keys, probe::check_address};
 use fusefs_types::{
     FsError, SessionId, StoreId, VolumeId,
     auth::Principal,
-    cluster::{CODING_LEVEL, MasterReply, StoreKind, StoreRecord, StoreSse, StoreSts, VOLUME_KEYS_CHECK, VolumeState},
+    cluster::{MasterReply, MountKeys, StoreKind, StoreRecord, StoreSse, StoreSts, VOLUME_KEYS_CHECK, VolumeState},
     ops::Envelope,
 };
 
@@ -22,11 +20,10 @@ impl Leading<'_> {
     /// `is_restored`: the store has backups, so it cannot be given another prefix.
     pub(super) async fn add_store(&self, store: &StoreRecord, is_restored: bool) -> HaltResult<MasterReply> {
         valid::store(store)?;
-        let sse = store.asked_sse().ok().flatten();
+        let (sse, keys) = (store.asked_sse().ok().flatten(), store.asked_keys());
         let mut store = StoreRecord { id: StoreId(0), probe: store.settings_in(&[]), ..store.clone() };
         let _one = self.adding.lock().await;
         self.barrier().await?;
-        self.check_sse_level(&store).await?;
         // The masters may have corrected the region when the same call came before.
         let known = self.view(|s| s.store_by_name(&store.name).map(|known| known.region.clone()));
         store.region = known.unwrap_or(store.region);
@@ -53,6 +50,15 @@ impl Leading<'_> {
             );
         }
         self.view(|s| if is_restored { s.check_no_source_in(&store) } else { s.check_no_source_in_alias(&store) })?;
+        if !is_restored && store.kind == StoreKind::S3 {
+            self.check_https(&store.endpoint)?;
+        }
+        if let Some(MountKeys::Sts(sts)) = &keys {
+            check_sts_applies(&store, sts)?;
+            if !is_restored {
+                self.check_https(&sts.endpoint)?;
+            }
+        }
         store = Box::pin(self.begin_coding(&store)).await?;
         // The number is part of every key below the prefix, so it is taken before the probe; a failed probe wastes it.
         let ClusterOutcome::Store(id) = self.commit(ClusterCommand::ReserveStore).await? else {
@@ -70,18 +76,9 @@ impl Leading<'_> {
             return Err(refusal.into());
         }
         store = Box::pin(self.finish_coding(&store)).await?;
-        self.try_own_sts(&mut store).await?;
+        Box::pin(self.settle_sts(&mut store, keys, is_restored)).await?;
         self.commit(ClusterCommand::AddStore(store)).await?;
         self.store_reply(id)
-    }
-
-    /// Refuses server-side encryption that not all masters know, before the bucket gets a marker.
-    pub(super) async fn check_sse_level(&self, store: &StoreRecord) -> HaltResult<()> {
-        if store.sse().mode().is_none() {
-            return Ok(());
-        }
-        self.raise_if_new().await;
-        self.check_level(level::SSE)
     }
 
     /// Changes the server-side encryption of later uploads, if the bucket takes them.
@@ -99,22 +96,43 @@ impl Leading<'_> {
         self.commit(ClusterCommand::SetProbe((old.id, probe))).await.map(drop)
     }
 
-    /// Has mounts of a new store get keys that open only their volume, if it gives such keys itself, as MinIO does.
-    async fn try_own_sts(&self, store: &mut StoreRecord) -> HaltResult<()> {
-        self.raise_if_new().await;
-        let known = self.view(ClusterState::level) >= level::VOLUME_KEYS;
-        if !known || store.kind != StoreKind::S3 || store.is_aws() {
-            return Ok(()); // AWS needs a role
-        }
-        let sts = StoreSts::default();
-        let check = self.stores.check_sts(store, &sts, self.rng.next_u64()).await;
-        if !check.ok {
-            tracing::info!(store = store.name, why = check.detail, "mounts get the keys of the whole store");
+    /// Refuses a new address of a store or an STS at which file data and credentials could be read on the network.
+    fn check_https(&self, endpoint: &str) -> HaltResult<()> {
+        if self.settings.insecure_stores || !is_open_way(endpoint) {
             return Ok(());
         }
-        // Before the store itself, which is then never without it.
+        let remedy = "Use https://, or set insecure_stores on the masters if this network is safe \
+                      (FUSEFS_INSECURE_STORES=true; in the chart, tls.insecureStores)";
+        let place = valid::clip(endpoint);
+        halt(FsError::Invalid, format!("at {place}, file data and keys would travel in plain text. {remedy}"))
+    }
+
+    /// Commits the STS of a new store before the store itself, which is then never without it. Mounts get the keys of
+    /// the whole store only on request, or if it has definitely no STS of its own, as MinIO has one.
+    ///
+    /// A restore goes on with an STS that fails. Its mounts wait, and `status` reports the failed check.
+    async fn settle_sts(&self, store: &mut StoreRecord, asked: Option<MountKeys>, is_restored: bool) -> HaltResult<()> {
+        let (sts, is_asked) = match asked {
+            Some(MountKeys::Sts(sts)) => (sts, true),
+            None if store.kind == StoreKind::S3 && !store.is_aws() => (StoreSts::default(), false), // AWS needs a role
+            Some(MountKeys::Whole) | None => return Ok(()),
+        };
+        let own = self.stores.credentials(store).await?;
+        let (name, tried) = (&store.name, check_part_keys(store, &own, &sts, self.rng.next_u64()).await);
+        match &tried {
+            Err(why) if !is_asked && !why.is_transient() => {
+                tracing::info!(store = name, %why, "mounts get the keys of the whole store");
+                return Ok(());
+            }
+            Err(why) if !is_restored => {
+                let remedy = if is_asked { "" } else { ". Try again; with --whole, each mount gets the store's keys" };
+                let text = format!("store {name} is not added, as it gives no keys for single volumes: {why}{remedy}");
+                return halt(FsError::Invalid, text);
+            }
+            _ => {}
+        }
         self.commit(ClusterCommand::SetSts((store.id, Some(sts)))).await?;
-        store.probe.push(check);
+        store.probe.push(sts_check(tried));
         Ok(())
     }
 
@@ -122,14 +140,14 @@ impl Leading<'_> {
     /// gives none now is refused.
     pub(super) async fn set_store_sts(&self, name: &str, sts: Option<&StoreSts>) -> HaltResult<MasterReply> {
         self.barrier().await?;
-        self.raise_if_new().await;
         let store = self.view(|s| named(s, name))?;
         let mut probe = store.probe.clone();
         probe.retain(|check| check.name != VOLUME_KEYS_CHECK);
         if let Some(sts) = sts {
-            valid::sts(sts)?;
-            if store.kind != StoreKind::S3 {
-                return halt(FsError::Invalid, format!("store {name} has no keys: only S3 stores do"));
+            check_sts_applies(&store, sts)?;
+            // A restored store may be in plain text already, and a repeated `store add` names its STS again.
+            if !is_open_way(&store.endpoint) && self.view(|s| s.sts(store.id) != Some(sts)) {
+                self.check_https(&sts.endpoint)?;
             }
             let check = self.stores.check_sts(&store, sts, self.rng.next_u64()).await;
             if !check.ok {
@@ -145,9 +163,8 @@ impl Leading<'_> {
 
     /// Corrects where a store is reached. No object moves.
     pub(super) async fn set_store_address(&self, asked: &StoreRecord) -> HaltResult<MasterReply> {
-        let _one = self.adding.lock().await;
+        let one = self.adding.lock().await;
         self.barrier().await?;
-        self.raise_if_new().await;
         let old = self.view(|s| named(s, &asked.name))?;
         let mut new = StoreRecord { endpoint: asked.endpoint.clone(), path_style: asked.path_style, ..old.clone() };
         valid::store(&new)?;
@@ -162,6 +179,9 @@ impl Leading<'_> {
         if let Some(name) = self.view(|s| s.store_at(&new).map(|other| other.name.clone())) {
             return halt(FsError::Exists, format!("{} is the store {name}", store_place(&new)));
         }
+        if !is_open_way(&old.endpoint) {
+            self.check_https(&new.endpoint)?;
+        }
         let (cluster, credentials) = (self.named().await?, self.stores.credentials(&old).await?);
         if let Err(why) = check_address(&old, &new, &credentials, cluster, self.rng.next_u64()).await {
             return halt(FsError::Invalid, format!("{} is not the store {}: {why}", store_place(&new), old.name));
@@ -172,7 +192,13 @@ impl Leading<'_> {
             return Err(refusal.into());
         }
         self.commit(ClusterCommand::SetStoreAddress(new)).await?;
-        self.store_reply(old.id)
+        drop(one);
+        let behind = self.await_followers(old.id).await?;
+        let mut reply = self.store_reply(old.id)?;
+        if let MasterReply::Store(store) = &mut reply {
+            store.probe.extend(behind);
+        }
+        Ok(reply)
     }
 
     pub(super) fn store_reply(&self, id: StoreId) -> HaltResult<MasterReply> {
@@ -209,10 +235,12 @@ impl Leading<'_> {
         probe.extend(others);
         if marker::is_there(&probe) {
             let failure = Box::pin(self.tend_keyring(store.id)).await.err();
-            probe.extend(failure.map(|why| crate::probes::result("coding", Err(why.into_text()))));
+            probe.extend(failure.map(|why| crate::stores::probes::result("coding", Err(why.into_text()))));
         }
         if marker::is_there(&probe) {
-            let backup = &mut self.memory.lock().backup;
+            let mut memory = self.memory.lock();
+            self.view(|s| memory.markers_to_rewrite.extend(s.markers().iter().filter(|(id, _)| *id == store.id)));
+            let backup = &mut memory.backup;
             backup.unmarked.remove(&store.id);
             backup.doubted.insert(store.id);
             self.view(|s| backup.data_checks.extend(s.volumes().filter(|v| v.store == store.id).map(|v| v.id)));
@@ -238,7 +266,7 @@ impl Leading<'_> {
                 self.commit(ClusterCommand::RemoveStore(RemoveStore { store: store.id, force })).await?;
                 Ok(MasterReply::Ok)
             }
-            // An earlier attempt of this call may have been executed although its answer was lost.
+            // An earlier attempt of this call may have been executed although its reply was lost.
             Err(_) if ask.repeated => Ok(MasterReply::Ok),
             Err(r) => Err(r.into()),
         }
@@ -276,17 +304,25 @@ impl Leading<'_> {
     pub(super) async fn store_access(&self, envelope: &Envelope, volume: VolumeId) -> HaltResult<MasterReply> {
         self.barrier().await?;
         let client = self.living_client(envelope)?;
+        client.inspect(|session| self.note_store_access(*session, envelope));
         // A pack that is made after the objects of a deleted volume were listed would stay in the store.
         let store =
             self.view(|s| s.store_of(volume, s.volume(volume).filter(|v| v.state != VolumeState::Deleting)?.store));
         let Some(store) = store else { return halt(FsError::NotFound, format!("no volume number {volume}")) };
-        check_program(&store, envelope.feature_level, "this program")?;
         let credentials = match client {
             Some(session) => self.client_keys(session, &store).await?,
             None => self.stores.credentials(&store).await?, // metanodes serve all volumes
         };
         Ok(MasterReply::StoreAccess(store.without_keyring(), credentials))
     }
+}
+
+fn check_sts_applies(store: &StoreRecord, sts: &StoreSts) -> HaltResult<()> {
+    valid::sts(sts)?;
+    if store.kind != StoreKind::S3 {
+        return halt(FsError::Invalid, format!("store {} has no keys: only S3 stores do", store.name));
+    }
+    Ok(())
 }
 
 /// The store of that name.
@@ -315,12 +351,4 @@ pub(super) fn find_store(s: &ClusterState, name: &str) -> Result<StoreRecord, Re
                 .into(),
         }),
     }
-}
-
-/// Refuses a program that would write plain objects.
-pub(super) fn check_program(store: &StoreRecord, feature_level: u32, what: &str) -> HaltResult<()> {
-    if feature_level >= CODING_LEVEL || store.coding().is_plain() {
-        return Ok(());
-    }
-    halt(FsError::UpgradeNeeded, format!("store {} is encrypted or compressed; upgrade {what}", store.name))
 }

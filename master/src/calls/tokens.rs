@@ -1,6 +1,5 @@
 //! Access tokens: made, listed, revoked; and what their holders may mount and see.
 
-use super::sessions::WITHDRAWN;
 use crate::core::{HaltResult, Leading, MasterCaller, NS_PER_S, halt};
 use fusefs_cluster_state::{
     ClusterCommand, ClusterState,
@@ -10,7 +9,7 @@ use fusefs_cluster_state::{
 use fusefs_types::{
     FsError, VolumeId,
     auth::{AccessClaim, AccessRole},
-    cluster::{AccessSpec, AccessStatus, MasterReply, SessionRequest, VolumeState},
+    cluster::{AccessSpec, AccessStatus, MasterReply, SessionRequest, SessionStatus, VolumeState},
     ops::Envelope,
 };
 use std::collections::BTreeSet;
@@ -53,18 +52,35 @@ impl Leading<'_> {
         let status = |s: &ClusterState, t: &AccessRecord| AccessStatus {
             claim: t.claim.clone(),
             note: t.note.clone(),
-            volume: s.volume(t.claim.volume).map(|v| v.spec.name.clone()).unwrap_or_default(),
+            volume: s
+                .volume_of_token(&t.claim)
+                .and_then(|id| s.volume(id))
+                .map(|v| v.spec.name.clone())
+                .unwrap_or_default(),
             made_s: t.made_s,
-            trouble: trouble(t, &signers).into(),
+            trouble: trouble(s, t, &signers, now_s).into(),
         };
-        Ok(MasterReply::Tokens(
-            self.view(|s| s.tokens().filter(|t| t.claim.expires_s > now_s).map(|t| status(s, t)).collect()),
-        ))
+        Ok(MasterReply::Tokens(self.view(|s| {
+            let in_use = s.tokens_in_use();
+            let is_listed = |t: &&AccessRecord| t.claim.expires_s > now_s || in_use.contains(&t.claim.id);
+            s.tokens().filter(is_listed).map(|t| status(s, t)).collect()
+        })))
     }
 
     pub(super) async fn revoke_token(&self, id: u64) -> HaltResult<MasterReply> {
         self.commit(ClusterCommand::RevokeToken(id)).await?;
-        Ok(MasterReply::Ok)
+        let could_open = |s: &ClusterState, x: &Session| {
+            let opens =
+                |claim: &AccessClaim| claim.role == AccessRole::Admin || s.volume_of_token(claim) == Some(x.volume);
+            x.token.attach == 0 && s.token(id).is_some_and(|token| opens(&token.claim))
+        };
+        let sessions = self.session_list(|s, x| {
+            x.ending.is_none() && s.token_of(x.id).map_or_else(|| could_open(s, x), |token| token == id)
+        });
+        if sessions.iter().any(SessionStatus::is_suspended) {
+            self.await_suspensions().await?;
+        }
+        Ok(if sessions.is_empty() { MasterReply::Ok } else { MasterReply::Sessions(sessions) })
     }
 
     /// Checks that the holder of an access token may open this session. Returns the only volume that it may be of; None
@@ -75,22 +91,25 @@ impl Leading<'_> {
         }
         self.barrier().await?;
         self.view(|s| {
-            if s.volume(claim.volume).is_none_or(|v| v.state == VolumeState::Deleting) {
-                return halt(FsError::Fenced, WITHDRAWN);
-            }
-            if s.live_volume(&r.volume).is_none_or(|v| v.id != claim.volume) {
+            let Some(volume) = s.volume_of_token(claim) else {
+                // Fenced ends a mount. One that merely got the wrong token file must continue.
+                let is_mounted = s.session(r.session).is_some_and(|x| x.ending.is_none());
+                let error = if is_mounted { FsError::Unauthenticated } else { FsError::Fenced };
+                return halt(error, "the volume of this access token was deleted");
+            };
+            if s.live_volume(&r.volume).is_none_or(|v| v.id != volume) {
                 return halt(FsError::Unauthenticated, "the access token is for another volume");
             }
             if claim.read_only && !r.read_only {
                 return halt(FsError::Unauthenticated, "the access token is for reading only: mount with --read-only");
             }
             let named = |x: &&Session| x.id == r.session || (r.mount.0 != 0 && x.mount == r.mount);
-            let foreign = |x: &Session| x.volume != claim.volume || x.token.attach != 0;
+            let foreign = |x: &Session| x.volume != volume || x.token.attach != 0;
             // Ids of sessions are no secret: objects are named by them.
             if s.sessions().filter(named).any(|x| foreign(x) || (claim.read_only && !x.read_only)) {
                 return halt(FsError::Unauthenticated, "the session was not opened with a token of this volume");
             }
-            Ok(Some(claim.volume))
+            Ok(Some(volume))
         })
     }
 
@@ -133,10 +152,14 @@ impl Leading<'_> {
 }
 
 /// Why a token opens nothing, or soon will not.
-fn trouble(token: &AccessRecord, [newest, before]: &[Option<String>; 2]) -> &'static str {
+fn trouble(s: &ClusterState, token: &AccessRecord, [newest, before]: &[Option<String>; 2], now_s: u64) -> &'static str {
     let signer = Some(&token.signer);
     if token.revoked {
         "revoked"
+    } else if token.claim.expires_s <= now_s {
+        "expired, but its mounts continue"
+    } else if token.claim.role == AccessRole::Volume && s.volume_of_token(&token.claim).is_none() {
+        "its volume was deleted"
     } else if signer == newest.as_ref() {
         ""
     } else if signer == before.as_ref() {

@@ -5,7 +5,7 @@ use fusefs_cluster_state::{
     BranchId, CloneOrigin, ClusterCommand, ClusterOutcome, ClusterState,
     command::backup::{BackupCommand, ReviveVolume},
     family::Branch,
-    level, placement, valid,
+    placement, valid,
 };
 use fusefs_types::{
     FsError, VolumeId,
@@ -76,18 +76,13 @@ fn undeleted(s: &ClusterState, wish: &Undeletion) -> Option<VolumeId> {
 
 impl Leading<'_> {
     /// Whether the volume keeps its backups when it is deleted.
-    pub(super) async fn retains(&self, name: &str) -> bool {
-        self.raise_if_new().await;
+    pub(super) fn retains(&self, name: &str) -> bool {
         let default = self.settings.backup();
-        let found = self.view(|s| {
-            let v = s.ready_volume(name).filter(|_| s.level() >= level::UNDELETE)?;
-            let branch = s.branch_of(v.id).map(|(_, branch)| branch);
-            let is_on = branch.map_or(default, |branch| branch.schedule(default)).every_ms > 0;
-            let is_wanted = is_on && v.spec.labels.iter().all(|(key, _)| key != PURGE_LABEL);
-            is_wanted.then(|| (v.clone(), branch.is_some_and(|branch| !branch.points.is_empty())))
-        });
-        let Some((v, has_points)) = found else { return false };
-        has_points || self.prepare_point(&v, true).await.is_ok()
+        self.view(|s| {
+            let Some(v) = s.ready_volume(name) else { return false };
+            let is_on = s.branch_of(v.id).map_or(default, |(_, branch)| branch.schedule(default)).every_ms > 0;
+            is_on && v.spec.labels.iter().all(|(key, _)| key != PURGE_LABEL)
+        })
     }
 
     /// A repetition leaves earlier volumes of the same name alone.

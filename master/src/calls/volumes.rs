@@ -3,12 +3,11 @@
 use super::{replicas::Look, stores::find_store};
 use crate::{
     core::{Ask, Halt, HaltResult, Leading, halt, refuse},
-    marker,
     memory::Memory,
-    stores::unusable,
+    stores::{marker, unusable},
 };
 use fusefs_cluster_state::{
-    CloneOrigin, CloneShape, ClusterCommand, ClusterOutcome, ClusterState, command,
+    CloneOrigin, CloneShape, ClusterCommand, ClusterOutcome, command,
     command::{backup::BackupCommand, growth::GrowthCommand},
     heal, placement,
     record::{Session, Volume},
@@ -17,7 +16,7 @@ use fusefs_cluster_state::{
 use fusefs_types::{
     FsError, VolumeId,
     backup::source_of,
-    cluster::eviction::{EVICT_LABEL, evict_after_s},
+    cluster::eviction::{EVICT_LABEL, EVICT_SET_LABEL, evict_after_s, evict_setting},
     cluster::{MasterRefusal, MasterReply, PREFIX_LABEL, StoreRecord, VolumeRecord, VolumeSpec, VolumeState},
     limits,
     ops::Envelope,
@@ -65,10 +64,10 @@ impl Leading<'_> {
         if let Some((CloneOrigin::Next(volume), _)) = source
             && let Some(v) = self.view(|s| s.volume(volume).cloned())
         {
-            self.prepare_point(&v, false).await?;
+            self.prepare_point(&v, false).await;
         }
         let _one = self.adding.lock().await;
-        let (_, spec, begun) = self.look_for(spec).await?;
+        let (_, mut spec, begun) = self.look_for(spec).await?;
         if let Some(id) = begun {
             return Ok(id);
         }
@@ -83,6 +82,9 @@ impl Leading<'_> {
         let placed = placed.map_err(|e| refuse(placement_code(&e), format!("volume {}: {e}", spec.name)))?;
         if let Some((origin, _)) = source {
             self.check_clone_room(origin, &placed.partitions, fusefs_types::cluster::Fill::Full)?;
+            let inherited =
+                self.view(|s| s.inherited_eviction(origin)).filter(|_| evict_setting(&spec.labels).is_none());
+            spec.labels.extend(inherited.map(|seconds| (EVICT_SET_LABEL.to_owned(), seconds.to_string())));
         }
         let mut hash_key = [0u8; 16];
         hash_key.copy_from_slice(&self.rng.next_u128().to_le_bytes());
@@ -120,6 +122,12 @@ impl Leading<'_> {
         let store = self.view(|s| find_store(s, &asked))?;
         let spec = VolumeSpec { store: store.name.clone(), ..spec.clone() };
         let begun = self.view(|s| s.existing_volume(&spec))?;
+        // The comparison ignores the label that says off.
+        if evict_setting(&spec.labels) == Some(0) && self.view(|s| s.evict_after_s(begun?)).is_some() {
+            let text =
+                format!("volume {0} exists, and evicts; see: fusefs volume set {0} --evict-after off", spec.name);
+            return halt(FsError::Exists, text);
+        }
         Ok((store, spec, begun))
     }
 
@@ -202,6 +210,8 @@ impl Leading<'_> {
                 if s.has_own_prefix(v.id, v.store) {
                     record.labels.push((PREFIX_LABEL.into(), "own".into()));
                 }
+                let default = s.evict_after_s(v.id).filter(|_| evict_setting(&record.labels).is_none());
+                record.labels.extend(default.map(|seconds| (EVICT_SET_LABEL.to_owned(), seconds.to_string())));
                 record
             };
             ready.map(record).collect()
@@ -275,23 +285,16 @@ impl Leading<'_> {
         let delete = command::DeleteVolume { name: name.to_owned(), force, at_ns: self.now_ns() };
         // Not by force: a client may mount the volume in this moment, or another node may get it. `apply` looks again.
         let detached = !force && self.only_fencing(name);
-        let at_once = ClusterCommand::DeleteDetached(delete.clone());
-        // While a master may not know that command, the deletion waits until the fence is everywhere.
-        let waits = detached && at_once.level() > self.view(ClusterState::level);
-        let delete = if !purge && self.retains(name).await {
+        let delete = if !purge && self.retains(name) {
             ClusterCommand::Backup(BackupCommand::DeleteRetaining(delete))
-        } else if detached && !waits {
-            at_once
+        } else if detached {
+            ClusterCommand::DeleteDetached(delete)
         } else {
             ClusterCommand::DeleteVolume(delete)
         };
         match self.commit(delete).await {
-            // An earlier attempt of this call may have been executed although its answer was lost.
+            // An earlier attempt of this call may have been executed although its reply was lost.
             Err(Halt::Refused(r)) if ask.repeated && r.error == FsError::NotFound => Ok(MasterReply::Ok),
-            Err(Halt::Refused(r)) if r.error == FsError::InUse && waits => {
-                let message = format!("{}, which is still being fenced; try again later", r.message);
-                Err(Halt::Refused(MasterRefusal { message, ..r }))
-            }
             Err(Halt::Refused(r)) if r.error == FsError::InUse => {
                 let message = format!("{}{}", r.message, self.silent_client(name));
                 Err(Halt::Refused(MasterRefusal { message, ..r }))
@@ -321,7 +324,7 @@ impl Leading<'_> {
         found.unwrap_or_default()
     }
 
-    /// Whether only nodes that have lost the volume stand in the way of its deletion. Partitions that are away hear of
+    /// Whether only nodes that have lost the volume stand in the way of its deletion. Unreachable partitions learn of
     /// the fence when they return, and of the deletion after that. Deleting must not wait for them: an orchestrator
     /// makes room for them by deleting volumes.
     fn only_fencing(&self, name: &str) -> bool {

@@ -1,9 +1,9 @@
 //! Routes for access tokens, and for the settings of stores and volumes.
 
 use super::{
-    HttpAnswer, Wait, admit, call,
+    HttpReply, Wait, admit, call, command,
     failure::{Failure, refused},
-    json, odd, one_store, order, parse,
+    json, odd, one_store, parse,
 };
 use crate::core::Core;
 use axum::{
@@ -34,7 +34,7 @@ pub(super) fn routes() -> Router<Arc<Core>> {
 }
 
 /// The access tokens, as in `fusefs token list --json`.
-async fn tokens(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpAnswer {
+async fn tokens(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpReply {
     let MasterReply::Tokens(all) = call(&core, &headers, &wait, MasterCall::ListTokens).await? else {
         return Err(odd());
     };
@@ -47,7 +47,7 @@ async fn create_token(
     headers: HeaderMap,
     Query(wait): Query<Wait>,
     body: Bytes,
-) -> HttpAnswer {
+) -> HttpReply {
     let new: json::NewToken = parse(&core, &headers, &wait, &body)?;
     let json::NewToken { name: note, role, volume, read_only, node, life_s } = new;
     let roles = || format!("role must be one of {}", AccessRole::ALL.map(AccessRole::name).join(", "));
@@ -73,7 +73,7 @@ async fn revoke_token(
 ) -> Result<StatusCode, Failure> {
     admit(&core, &headers, &wait)?;
     let id = u64::from_str_radix(&id, 16).map_err(|_| refused(FsError::Invalid, "an ID is 16 hexadecimal digits"))?;
-    order(&core, &headers, &wait, MasterCall::RevokeToken(id)).await
+    command(&core, &headers, &wait, MasterCall::RevokeToken(id)).await
 }
 
 /// Corrects where a store is reached, as `fusefs store set-address` does.
@@ -83,7 +83,7 @@ async fn set_address(
     Query(wait): Query<Wait>,
     Path(name): Path<String>,
     body: Bytes,
-) -> HttpAnswer {
+) -> HttpReply {
     let new: json::NewAddress = parse(&core, &headers, &wait, &body)?;
     let MasterReply::Stores(all, _) = call(&core, &headers, &wait, MasterCall::ListStores).await? else {
         return Err(odd());
@@ -101,7 +101,7 @@ async fn rekey(
     Query(wait): Query<Wait>,
     Path(name): Path<String>,
     body: Bytes,
-) -> HttpAnswer {
+) -> HttpReply {
     let new: json::NewKey = parse(&core, &headers, &wait, &body)?;
     one_store(&core, &headers, &wait, MasterCall::RekeyStore(name, new.key)).await
 }
@@ -113,7 +113,7 @@ async fn set_keys(
     Query(wait): Query<Wait>,
     Path(name): Path<String>,
     body: Bytes,
-) -> HttpAnswer {
+) -> HttpReply {
     let new: json::NewSts = parse(&core, &headers, &wait, &body)?;
     let sts = StoreSts { endpoint: new.endpoint, role: new.role };
     one_store(&core, &headers, &wait, MasterCall::SetStoreSts(name, Some(sts))).await
@@ -125,7 +125,7 @@ async fn unset_keys(
     headers: HeaderMap,
     Query(wait): Query<Wait>,
     Path(name): Path<String>,
-) -> HttpAnswer {
+) -> HttpReply {
     one_store(&core, &headers, &wait, MasterCall::SetStoreSts(name, None)).await
 }
 
@@ -138,7 +138,7 @@ async fn set_trash(
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
     let new: json::NewDuration = parse(&core, &headers, &wait, &body)?;
-    order(&core, &headers, &wait, MasterCall::SetTrash(name, new.seconds)).await
+    command(&core, &headers, &wait, MasterCall::SetTrash(name, new.seconds)).await
 }
 
 /// Sets when a silent mount that blocks others is evicted; 0 = never.
@@ -150,7 +150,7 @@ async fn set_evict_after(
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
     let new: json::NewDuration = parse(&core, &headers, &wait, &body)?;
-    order(&core, &headers, &wait, MasterCall::SetEvictAfter(name, new.seconds)).await
+    command(&core, &headers, &wait, MasterCall::SetEvictAfter(name, new.seconds)).await
 }
 
 /// Sets how many partitions the volume has at least.
@@ -162,5 +162,5 @@ async fn set_partitions(
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
     let new: json::NewPartitions = parse(&core, &headers, &wait, &body)?;
-    order(&core, &headers, &wait, MasterCall::SetPartitions(name, new.partitions)).await
+    command(&core, &headers, &wait, MasterCall::SetPartitions(name, new.partitions)).await
 }

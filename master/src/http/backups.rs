@@ -1,9 +1,9 @@
 //! Routes for backups, snapshots and clones.
 
 use super::{
-    HttpAnswer, Wait, call,
+    HttpReply, Wait, call, command,
     failure::{Failure, refused},
-    json, odd, one_volume, order, parse,
+    json, odd, one_volume, parse,
 };
 use crate::{catalogs, core::Core};
 use axum::{
@@ -56,7 +56,7 @@ async fn listed(core: &Core, headers: &HeaderMap, wait: &Wait) -> Result<Vec<Vol
 }
 
 /// The restore points of living and deleted volumes, as in `fusefs backup list --json`.
-async fn backups(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpAnswer {
+async fn backups(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpReply {
     let all = listed(&core, &headers, &wait).await?;
     Ok(Json(
         all.iter().filter(|v| wait.volume.is_empty() || v.name == wait.volume).map(catalogs::backups_json).collect(),
@@ -72,7 +72,7 @@ async fn set_backup(
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
     let schedule: json::NewSchedule = parse(&core, &headers, &wait, &body)?;
-    order(&core, &headers, &wait, MasterCall::SetBackup(name, schedule.backup_s, schedule.backup_keep_s)).await
+    command(&core, &headers, &wait, MasterCall::SetBackup(name, schedule.backup_s, schedule.backup_keep_s)).await
 }
 
 /// Brings a deleted volume back, under `name` if that is given, and waits until it is ready.
@@ -82,7 +82,7 @@ async fn undelete(
     Query(wait): Query<Wait>,
     Path(volume): Path<String>,
     body: Bytes,
-) -> HttpAnswer {
+) -> HttpReply {
     let body = if body.is_empty() { Bytes::from_static(b"{}") } else { body };
     let wish: json::NewUndeletion = parse(&core, &headers, &wait, &body)?;
     let family = wish.family.map(|id| id.parse()).transpose();
@@ -98,11 +98,11 @@ async fn purge(
     Query(wait): Query<Wait>,
     Path(name): Path<String>,
 ) -> Result<StatusCode, Failure> {
-    order(&core, &headers, &wait, MasterCall::Points(PointCall::Purge(name))).await
+    command(&core, &headers, &wait, MasterCall::Points(PointCall::Purge(name))).await
 }
 
 /// The snapshots, as in `fusefs snapshot list --json`.
-async fn snapshots(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpAnswer {
+async fn snapshots(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpReply {
     let rows = catalogs::snapshot_rows(&listed(&core, &headers, &wait).await?);
     Ok(Json(
         rows.iter().filter(|row| wait.volume.is_empty() || row.volume == wait.volume).map(|row| row.value()).collect(),
@@ -115,7 +115,7 @@ async fn create_snapshot(
     headers: HeaderMap,
     Query(wait): Query<Wait>,
     body: Bytes,
-) -> HttpAnswer {
+) -> HttpReply {
     let new: json::NewSnapshot = parse(&core, &headers, &wait, &body)?;
     let ask = match new.replaces {
         Some(old) => MasterCall::Points(PointCall::ReplaceSnapshot(new.volume, new.name.clone(), new.now, old)),
@@ -132,7 +132,7 @@ async fn delete_snapshot(
     Query(wait): Query<Wait>,
     Path(name): Path<String>,
 ) -> Result<StatusCode, Failure> {
-    order(&core, &headers, &wait, MasterCall::DeleteSnapshot(name)).await
+    command(&core, &headers, &wait, MasterCall::DeleteSnapshot(name)).await
 }
 
 /// Creates a volume from a snapshot, a volume or `VOLUME@POINT`, and waits until it is ready. `partitions` is ignored.
@@ -142,7 +142,7 @@ async fn clone_volume(
     Query(wait): Query<Wait>,
     Path(source): Path<String>,
     body: Bytes,
-) -> HttpAnswer {
+) -> HttpReply {
     let new: json::NewVolume = parse(&core, &headers, &wait, &body)?;
     let mut spec = new.spec()?;
     spec.labels.retain(|(key, _)| key != FROM_LABEL);

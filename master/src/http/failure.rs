@@ -1,4 +1,4 @@
-//! Refusals as HTTP answers.
+//! Refusals as HTTP responses.
 
 use crate::core::refuse;
 use axum::{
@@ -8,7 +8,7 @@ use axum::{
 };
 use fusefs_types::{FsError, cluster::MasterRefusal};
 
-/// A refusal as an HTTP answer.
+/// A refusal as an HTTP response.
 pub(super) struct Failure(MasterRefusal);
 
 impl From<MasterRefusal> for Failure {

@@ -1,4 +1,4 @@
-//! The JSON that people see. No secret and no hash key is ever in it.
+//! The JSON that users see. No secret and no hash key is ever in it.
 
 use super::failure::{Failure, refused};
 use fusefs_types::{
@@ -215,7 +215,7 @@ pub(super) struct NewPartitions {
 pub(super) struct Size {
     pub(super) capacity: u64,
     #[serde(default)]
-    pub(super) inodes: u64,
+    pub(super) inodes: Option<u64>,
 }
 
 pub(super) fn store(s: &StoreRecord) -> Value {
@@ -235,7 +235,7 @@ pub(super) fn store(s: &StoreRecord) -> Value {
     })
 }
 
-/// With a word on whether new volumes get it that name none.
+/// A store, with a flag for whether it is the default of new volumes that name none.
 pub(super) fn store_in_list(s: &StoreRecord, default: StoreId) -> Value {
     let mut value = store(s);
     value["default"] = (s.id == default).into();
@@ -332,7 +332,7 @@ pub(super) fn cluster(i: &ClusterInfo) -> Value {
         "cluster": i.cluster.to_string(), "masters": masters,
         "nodes": i.nodes.iter().map(node).collect::<Vec<_>>(),
         "volumes": i.volumes.iter().map(volume).collect::<Vec<_>>(),
-        "problems": i.problems,
+        "problems": i.problem_lines(),
         "faults": i.faults.iter().map(fault).collect::<Vec<_>>(),
         "removals": i.removals.iter().map(removal).collect::<Vec<_>>(),
         "moves": i.moves.iter().map(moving).collect::<Vec<_>>(),

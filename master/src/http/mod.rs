@@ -1,4 +1,4 @@
-//! HTTP/JSON for people and orchestrators: a façade over the same calls. Errors are `{"error": code, "message": text}`.
+//! HTTP/JSON for users and orchestrators: a façade over the same calls. Errors are `{"error": code, "message": text}`.
 //!
 //! `Authorization: Bearer <token>` is required where a cluster token is configured, except for `/healthz` and
 //! `/readyz`, which say nothing but "ok" (orchestrators probe them). Browsers have a cookie instead (`ui`).
@@ -59,7 +59,7 @@ pub fn router(core: Arc<Core>) -> Router {
         .route("/v1/partitions", get(all_partitions))
         .route("/v1/partitions/{id}", get(partition))
         .route("/v1/partitions/{id}/move", post(move_replica))
-        .route("/v1/partitions/{id}/leader", post(hand_over))
+        .route("/v1/partitions/{id}/leader", post(transfer_leader))
         .route("/v1/partitions/{id}/restart", post(restart_replica))
         .route("/v1/partitions/{id}/recover", post(recover_partition))
         .route("/v1/nodes", get(nodes))
@@ -77,7 +77,7 @@ pub fn router(core: Arc<Core>) -> Router {
         .with_state(core)
 }
 
-type HttpAnswer = Result<Json<Value>, Failure>;
+type HttpReply = Result<Json<Value>, Failure>;
 
 #[derive(Deserialize)]
 struct Wait {
@@ -144,7 +144,7 @@ fn admit(core: &Core, headers: &HeaderMap, wait: &Wait) -> Result<(), Failure> {
     Ok(core.admit(&envelope(headers, wait), &MasterCall::Info)?)
 }
 
-/// Parses a body after the caller has proved who it is: strangers learn nothing about the format either.
+/// Parses a body after authentication, so that unauthenticated clients learn nothing about the format either.
 fn parse<T: serde::de::DeserializeOwned>(
     core: &Core,
     headers: &HeaderMap,
@@ -194,11 +194,11 @@ async fn info(core: &Core, headers: &HeaderMap, wait: &Wait) -> Result<ClusterIn
 }
 
 /// What `fusefs status` shows: masters, metanodes, volumes and problems.
-async fn cluster(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpAnswer {
+async fn cluster(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpReply {
     Ok(Json(json::cluster(&info(&core, &headers, &wait).await?)))
 }
 
-async fn of_masters(core: &Core, headers: &HeaderMap, wait: &Wait, ask: MasterCall) -> HttpAnswer {
+async fn of_masters(core: &Core, headers: &HeaderMap, wait: &Wait, ask: MasterCall) -> HttpReply {
     match call(core, headers, wait, ask).await? {
         MasterReply::Masters(all) => Ok(Json(all.iter().map(json::master).collect())),
         _ => Err(odd()),
@@ -206,7 +206,7 @@ async fn of_masters(core: &Core, headers: &HeaderMap, wait: &Wait, ask: MasterCa
 }
 
 /// The masters: who votes, who leads, and how many log entries each one lacks.
-async fn masters(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpAnswer {
+async fn masters(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpReply {
     of_masters(&core, &headers, &wait, MasterCall::ListMasters).await
 }
 
@@ -216,7 +216,7 @@ async fn add_master(
     headers: HeaderMap,
     Query(wait): Query<Wait>,
     Path(master): Path<String>,
-) -> HttpAnswer {
+) -> HttpReply {
     of_masters(&core, &headers, &wait, MasterCall::ChangeMasters(master, String::new())).await
 }
 
@@ -226,7 +226,7 @@ async fn remove_master(
     headers: HeaderMap,
     Query(wait): Query<Wait>,
     Path(master): Path<String>,
-) -> HttpAnswer {
+) -> HttpReply {
     of_masters(&core, &headers, &wait, MasterCall::ChangeMasters(String::new(), master)).await
 }
 
@@ -236,13 +236,13 @@ async fn replace_master(
     headers: HeaderMap,
     Query(wait): Query<Wait>,
     Path(master): Path<String>,
-) -> HttpAnswer {
+) -> HttpReply {
     let to = if wait.to.is_empty() { master.clone() } else { wait.to.clone() };
     of_masters(&core, &headers, &wait, MasterCall::ChangeMasters(to, master)).await
 }
 
 /// All object stores.
-async fn stores(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpAnswer {
+async fn stores(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpReply {
     match call(&core, &headers, &wait, MasterCall::ListStores).await? {
         MasterReply::Stores(stores, default) => {
             let one = |s| json::store_in_list(s, default);
@@ -252,7 +252,7 @@ async fn stores(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): 
     }
 }
 
-async fn one_store(core: &Core, headers: &HeaderMap, wait: &Wait, ask: MasterCall) -> HttpAnswer {
+async fn one_store(core: &Core, headers: &HeaderMap, wait: &Wait, ask: MasterCall) -> HttpReply {
     match call(core, headers, wait, ask).await? {
         MasterReply::Store(store) => Ok(Json(json::store(&store))),
         _ => Err(odd()),
@@ -265,7 +265,7 @@ async fn add_store(
     headers: HeaderMap,
     Query(wait): Query<Wait>,
     body: Bytes,
-) -> HttpAnswer {
+) -> HttpReply {
     let store: json::NewStore = parse(&core, &headers, &wait, &body)?;
     one_store(&core, &headers, &wait, MasterCall::AddStore(store.record()?)).await
 }
@@ -276,7 +276,7 @@ async fn probe_store(
     headers: HeaderMap,
     Query(wait): Query<Wait>,
     Path(name): Path<String>,
-) -> HttpAnswer {
+) -> HttpReply {
     one_store(&core, &headers, &wait, MasterCall::ProbeStore(name)).await
 }
 
@@ -297,19 +297,19 @@ async fn set_default_store(
     headers: HeaderMap,
     Query(wait): Query<Wait>,
     Path(name): Path<String>,
-) -> HttpAnswer {
+) -> HttpReply {
     one_store(&core, &headers, &wait, MasterCall::SetDefaultStore(name)).await
 }
 
 /// All ready volumes.
-async fn volumes(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpAnswer {
+async fn volumes(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpReply {
     match call(&core, &headers, &wait, MasterCall::ListVolumes).await? {
         MasterReply::Volumes(volumes) => Ok(Json(volumes.iter().map(json::volume).collect())),
         _ => Err(odd()),
     }
 }
 
-async fn one_volume(core: &Core, headers: &HeaderMap, wait: &Wait, ask: MasterCall) -> HttpAnswer {
+async fn one_volume(core: &Core, headers: &HeaderMap, wait: &Wait, ask: MasterCall) -> HttpReply {
     match call(core, headers, wait, ask).await? {
         MasterReply::Volume(volume) => Ok(Json(json::volume(&volume))),
         _ => Err(odd()),
@@ -322,7 +322,7 @@ async fn create_volume(
     headers: HeaderMap,
     Query(wait): Query<Wait>,
     body: Bytes,
-) -> HttpAnswer {
+) -> HttpReply {
     let new: json::NewVolume = parse(&core, &headers, &wait, &body)?;
     one_volume(&core, &headers, &wait, MasterCall::CreateVolume(new.spec()?)).await
 }
@@ -333,20 +333,27 @@ async fn volume(
     headers: HeaderMap,
     Query(wait): Query<Wait>,
     Path(name): Path<String>,
-) -> HttpAnswer {
+) -> HttpReply {
     one_volume(&core, &headers, &wait, MasterCall::GetVolume(name)).await
 }
 
-/// Raises the limits. 0 or an omitted `inodes` removes a limit.
+/// Raises the limits. 0 removes a limit, and without `inodes` that limit stays.
 async fn expand_volume(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
     Query(wait): Query<Wait>,
     Path(name): Path<String>,
     body: Bytes,
-) -> HttpAnswer {
+) -> HttpReply {
     let size: json::Size = parse(&core, &headers, &wait, &body)?;
-    one_volume(&core, &headers, &wait, MasterCall::ExpandVolume(name, size.capacity, size.inodes)).await
+    let inodes = match size.inodes {
+        Some(inodes) => inodes,
+        None => match call(&core, &headers, &wait, MasterCall::GetVolume(name.clone())).await? {
+            MasterReply::Volume(volume) => volume.inodes,
+            _ => return Err(odd()),
+        },
+    };
+    one_volume(&core, &headers, &wait, MasterCall::ExpandVolume(name, size.capacity, inodes)).await
 }
 
 /// Deletes a volume. If its backups are on, they stay for their retention, unless `purge` is set.
@@ -360,7 +367,7 @@ async fn delete_volume(
         true => MasterCall::Points(PointCall::DeleteAndPurge(name, wait.force)),
         false => MasterCall::DeleteVolume(name, wait.force),
     };
-    order(&core, &headers, &wait, ask).await
+    command(&core, &headers, &wait, ask).await
 }
 
 /// Its partitions: their inodes and replicas.
@@ -369,7 +376,7 @@ async fn volume_map(
     headers: HeaderMap,
     Query(wait): Query<Wait>,
     Path(name): Path<String>,
-) -> HttpAnswer {
+) -> HttpReply {
     let MasterReply::Volume(v) = call(&core, &headers, &wait, MasterCall::GetVolume(name)).await? else {
         return Err(odd());
     };
@@ -385,7 +392,7 @@ async fn partitions(
     headers: HeaderMap,
     Query(wait): Query<Wait>,
     Path(name): Path<String>,
-) -> HttpAnswer {
+) -> HttpReply {
     let MasterReply::Volume(v) = call(&core, &headers, &wait, MasterCall::GetVolume(name)).await? else {
         return Err(odd());
     };
@@ -401,7 +408,7 @@ async fn listed(core: &Core, headers: &HeaderMap, wait: &Wait, of: VolumeId) -> 
 }
 
 /// The partitions of all volumes.
-async fn all_partitions(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpAnswer {
+async fn all_partitions(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpReply {
     Ok(Json(listed(&core, &headers, &wait, VolumeId(0)).await?.iter().map(json::partition).collect()))
 }
 
@@ -411,7 +418,7 @@ async fn partition(
     headers: HeaderMap,
     Query(wait): Query<Wait>,
     Path(id): Path<String>,
-) -> HttpAnswer {
+) -> HttpReply {
     let id = numbered(&core, &headers, &wait, &id)?;
     match listed(&core, &headers, &wait, VolumeId(0)).await?.iter().find(|p| p.id == id) {
         Some(found) => Ok(Json(json::partition(found))),
@@ -419,8 +426,8 @@ async fn partition(
     }
 }
 
-/// A call without an answer of its own.
-async fn order(core: &Core, headers: &HeaderMap, wait: &Wait, ask: MasterCall) -> Result<StatusCode, Failure> {
+/// Makes a call whose reply carries no data.
+async fn command(core: &Core, headers: &HeaderMap, wait: &Wait, ask: MasterCall) -> Result<StatusCode, Failure> {
     call(core, headers, wait, ask).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -432,7 +439,7 @@ async fn set_replicas(
     Query(wait): Query<Wait>,
     Path(name): Path<String>,
 ) -> Result<StatusCode, Failure> {
-    order(&core, &headers, &wait, MasterCall::SetReplicas(name, wait.replicas)).await
+    command(&core, &headers, &wait, MasterCall::SetReplicas(name, wait.replicas)).await
 }
 
 /// The partition of a path. The caller proves who it is first, as in [`parse`].
@@ -450,18 +457,18 @@ async fn move_replica(
 ) -> Result<StatusCode, Failure> {
     let partition = numbered(&core, &headers, &wait, &id)?;
     let ask = MasterCall::MoveReplica(partition, wait.from.clone(), wait.to.clone());
-    order(&core, &headers, &wait, ask).await
+    command(&core, &headers, &wait, ask).await
 }
 
 /// Transfers its leadership.
-async fn hand_over(
+async fn transfer_leader(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
     Query(wait): Query<Wait>,
     Path(id): Path<String>,
 ) -> Result<StatusCode, Failure> {
     let partition = numbered(&core, &headers, &wait, &id)?;
-    order(&core, &headers, &wait, MasterCall::HandOver(partition, wait.to.clone())).await
+    command(&core, &headers, &wait, MasterCall::TransferLeader(partition, wait.to.clone())).await
 }
 
 /// Restarts a replica from its disk.
@@ -472,7 +479,7 @@ async fn restart_replica(
     Path(id): Path<String>,
 ) -> Result<StatusCode, Failure> {
     let partition = numbered(&core, &headers, &wait, &id)?;
-    order(&core, &headers, &wait, MasterCall::RestartReplica(partition, wait.on.clone())).await
+    command(&core, &headers, &wait, MasterCall::RestartReplica(partition, wait.on.clone())).await
 }
 
 /// Unsafe, and only with `force`: a partition that has permanently lost its majority continues with one replica.
@@ -486,11 +493,11 @@ async fn recover_partition(
     if !wait.force {
         return Err(refused(FsError::Invalid, "files may be lost: say force=true, or use `fusefs partition recover`"));
     }
-    order(&core, &headers, &wait, MasterCall::RecoverPartition(partition, wait.on.clone())).await
+    command(&core, &headers, &wait, MasterCall::RecoverPartition(partition, wait.on.clone())).await
 }
 
 /// All metanodes: whether they live, and what they carry.
-async fn nodes(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpAnswer {
+async fn nodes(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpReply {
     Ok(Json(info(&core, &headers, &wait).await?.nodes.iter().map(json::node).collect()))
 }
 
@@ -514,7 +521,7 @@ async fn drain_node(
     Query(wait): Query<Wait>,
     Path(node): Path<String>,
 ) -> Result<StatusCode, Failure> {
-    order(&core, &headers, &wait, MasterCall::DrainNode(node, true)).await
+    command(&core, &headers, &wait, MasterCall::DrainNode(node, true)).await
 }
 
 /// Cancels a drain or a pending removal.
@@ -524,7 +531,7 @@ async fn undrain_node(
     Query(wait): Query<Wait>,
     Path(node): Path<String>,
 ) -> Result<StatusCode, Failure> {
-    order(&core, &headers, &wait, MasterCall::DrainNode(node, false)).await
+    command(&core, &headers, &wait, MasterCall::DrainNode(node, false)).await
 }
 
 /// Drains a metanode, and unregisters it when it has no replicas left. An unknown id counts as removed.
@@ -534,11 +541,11 @@ async fn remove_node(
     Query(wait): Query<Wait>,
     Path(node): Path<String>,
 ) -> Result<StatusCode, Failure> {
-    order(&core, &headers, &wait, MasterCall::RemoveNode(node)).await
+    command(&core, &headers, &wait, MasterCall::RemoveNode(node)).await
 }
 
 /// Sessions of one volume, or of all.
-async fn sessions(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpAnswer {
+async fn sessions(State(core): State<Arc<Core>>, headers: HeaderMap, Query(wait): Query<Wait>) -> HttpReply {
     let asked = match wait.volume.as_str() {
         "" => call(&core, &headers, &wait, MasterCall::ListVolumes).await?,
         name => call(&core, &headers, &wait, MasterCall::GetVolume(name.to_owned())).await?,

@@ -17,9 +17,11 @@ const SNAPSHOTS_MAX: usize = 5;
 
 /// The failing jobs of all servers, then the other jobs of the leading master.
 fn jobs(info: &ClusterInfo, own: &[JobStatus]) -> Vec<Value> {
-    let name = |f: &NodeFault| Some(f.fault.subject.strip_prefix("job ")?.split_once(" fails")?.0.to_owned());
+    let name = |f: &NodeFault| Some(f.fault.job.as_ref()?.name.clone());
     let failing: Vec<_> = info.faults.iter().filter_map(|f| Some((name(f)?, f))).take(ROWS_MAX).collect();
-    let fails = |job: &JobStatus| failing.iter().any(|(name, f)| *name == job.name && f.who.starts_with("master "));
+    let fails = |job: &JobStatus| {
+        failing.iter().any(|(name, f)| *name == job.name && f.reporter() == fusefs_types::problems::Reporter::Master)
+    };
     let others = own.iter().filter(|job| !fails(job));
     failing
         .iter()
@@ -50,17 +52,17 @@ fn mount(m: &MountStatus, volumes: &BTreeMap<VolumeId, String>) -> Value {
     value
 }
 
-/// What the page shows. Without an overview, the leading master is of an earlier version.
-pub(super) fn page(mut info: ClusterInfo, overview: Option<Overview>) -> Value {
+/// What the page shows.
+pub(super) fn page(mut info: ClusterInfo, overview: Overview) -> Value {
     let verdict = info.verdict();
     let all = json!({
         "problems": info.problems.len(), "volumes": info.volumes.len(), "nodes": info.nodes.len(),
-        "moves": info.moves.len() + info.removals.len(), "mounts": overview.as_ref().map_or(0, |o| o.mounts_all),
+        "moves": info.moves.len() + info.removals.len(), "mounts": overview.mounts_all,
     });
     let notices = info.faults.iter().filter(|f| f.fault.is_notice()).take(ROWS_MAX);
     let notices: Vec<String> = notices.map(|f| format!("{} {}", f.who, f.fault.text)).collect();
     let names: BTreeMap<VolumeId, String> = info.volumes.iter().map(|v| (v.id, v.name.clone())).collect();
-    let jobs = jobs(&info, overview.as_ref().map_or(&[], |o| &o.jobs));
+    let jobs = jobs(&info, &overview.jobs);
     info.faults.clear();
     info.problems.truncate(ROWS_MAX);
     info.volumes.sort_by_key(|v| v.missing == 0);
@@ -83,8 +85,7 @@ pub(super) fn page(mut info: ClusterInfo, overview: Option<Overview>) -> Value {
     page["all"] = all;
     page["jobs"] = jobs.into();
     page["notices"] = notices.into();
-    let knows_more = overview.is_some();
-    let Overview { mounts, history, before_ms, before, .. } = overview.unwrap_or_default();
+    let Overview { mounts, history, before_ms, before, .. } = overview;
     let before: BTreeMap<VolumeId, u64> = before.into_iter().collect();
     let whole = |v: &VolumeRecord| {
         let mut value = volume(v);
@@ -99,6 +100,6 @@ pub(super) fn page(mut info: ClusterInfo, overview: Option<Overview>) -> Value {
     page["before_ms"] = before_ms.into();
     page["mounts"] = mounts.iter().map(|m| mount(m, &names)).collect();
     let points: Vec<[u64; 4]> = history.iter().map(|p| [p.ago_ms, p.operations, p.used, p.stored]).collect();
-    page["history"] = knows_more.then_some(points).into();
+    page["history"] = points.into();
     page
 }

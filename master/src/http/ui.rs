@@ -1,8 +1,8 @@
 //! The page of the masters, `/ui`: what `fusefs status` says, for browsers. Each master serves all of it, and has the
 //! leading one asked as for every call. A browser shows a token once, and then a cookie that opens the page alone.
 
-use super::{HttpAnswer, odd, page as json, sender};
-use crate::{core::Core, entrance::PAGE_LOGIN_S};
+use super::{HttpReply, odd, page as json, sender};
+use crate::core::{Core, security::tokens::PAGE_LOGIN_S};
 use axum::{
     Json, Router,
     body::Bytes,
@@ -87,23 +87,18 @@ async fn style() -> Response {
 }
 
 /// What the page shows. It changes with the page: programs use `/v1/cluster`.
-async fn data(State(core): State<Arc<Core>>, headers: HeaderMap) -> HttpAnswer {
+async fn data(State(core): State<Arc<Core>>, headers: HeaderMap) -> HttpReply {
     let visitor = visitor(&core, &headers);
     let info = core.call(visitor.clone(), MasterCall::Info, 0);
     match tokio::join!(info, core.call(visitor, MasterCall::Overview, 0)) {
-        (Ok(MasterReply::Info(info)), Ok(MasterReply::Overview(overview))) => {
-            Ok(Json(json::page(info, Some(overview))))
-        }
-        (Ok(MasterReply::Info(info)), Err(refusal)) if refusal.error == FsError::UpgradeNeeded => {
-            Ok(Json(json::page(info, None)))
-        }
+        (Ok(MasterReply::Info(info)), Ok(MasterReply::Overview(overview))) => Ok(Json(json::page(info, overview))),
         (Err(refusal), _) | (_, Err(refusal)) => Err(refusal.into()),
         _ => Err(odd()),
     }
 }
 
 /// Its restore points and snapshots.
-async fn points(State(core): State<Arc<Core>>, headers: HeaderMap) -> HttpAnswer {
+async fn points(State(core): State<Arc<Core>>, headers: HeaderMap) -> HttpReply {
     match core.call(visitor(&core, &headers), MasterCall::ListBackups, 0).await? {
         MasterReply::Backups(volumes) => Ok(Json(json::points(&volumes, core.now_ns()))),
         _ => Err(odd()),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 /// See the module.
 #[derive(Debug, Default)]
 pub struct GrowthMemory {
-    /// None: this master has not heard of enough yet. Metanodes keep what the last one told them.
+    /// None: this master has not received enough reports yet. Metanodes keep what the previous one sent them.
     pub ratings: Option<Ratings>,
     /// When they were made (boot ns).
     pub rated: u64,

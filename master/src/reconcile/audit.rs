@@ -1,5 +1,5 @@
 //! Compares the images and catalogs in a store with the masters' state, by a listing. The backup job replaces what is
-//! missing or cut.
+//! missing or truncated.
 
 use super::{
     catalog::{failed, taken_over},
@@ -11,7 +11,7 @@ use fusefs_cluster_state::family::{Branch, Family};
 use fusefs_data_path::{coding::SIZE_MODULUS, object::list_all};
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
 use fusefs_types::{
-    FamilyId, StoreId,
+    Failure, FamilyId, StoreId,
     backup::{ChainId, PartitionImage},
     cluster::{META_DIR, StoreRecord},
 };
@@ -71,7 +71,7 @@ async fn check_store(cx: &JobContext<'_>, record: &StoreRecord) -> JobResult {
     if families.is_empty() || taken_over(cx, record.id).is_some() {
         return Ok(());
     }
-    let store = cx.stores.open_whole(record.clone()).await.map_err(|r| r.message)?;
+    let store = cx.stores.open_whole(record.clone()).await?;
     let listing = list(&store, &format!("{META_DIR}/")).await?;
     for family in &families {
         note_images(cx, family, &listing);
@@ -86,14 +86,14 @@ async fn check_store(cx: &JobContext<'_>, record: &StoreRecord) -> JobResult {
 }
 
 /// Checks the images of one family, on which a point that must last is about to build.
-pub(super) async fn check_images(cx: &JobContext<'_>, store: &WholeStore, id: FamilyId) -> Result<(), String> {
+pub(super) async fn check_images(cx: &JobContext<'_>, store: &WholeStore, id: FamilyId) -> Result<(), Failure> {
     if let Some(family) = cx.view(|s| s.family(id).filter(|family| !family.is_pointless()).cloned()) {
         note_images(cx, &family, &list(store, &ChainId::all_of(id)).await?);
     }
     Ok(())
 }
 
-async fn list(store: &WholeStore, prefix: &str) -> Result<Listing, String> {
+async fn list(store: &WholeStore, prefix: &str) -> Result<Listing, Failure> {
     let keys = list_all(&*store.objects, prefix).await.map_err(|e| failed(store, "list images", &e))?;
     Ok(keys.into_iter().collect())
 }

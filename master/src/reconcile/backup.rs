@@ -10,11 +10,10 @@ use super::{
 };
 use crate::memory::{BackupJob, Memory};
 use async_trait::async_trait;
-use fusefs_cluster_state::{ClusterState, command::backup::BackupCommand, family::Family, level, record::Volume};
+use fusefs_cluster_state::{ClusterState, command::backup::BackupCommand, family::Family, record::Volume};
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
 use fusefs_types::{
-    VolumeId,
-    backup::POINTS_LEVEL,
+    Failure, VolumeId,
     cluster::{VolumeState, point_call::PIN_LEASE_MS},
 };
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -63,17 +62,17 @@ impl BackgroundJob for BackupScheduler<'_> {
 }
 
 impl BackupScheduler<'_> {
-    async fn run_job(&self, job: BackupJob) -> Result<(), String> {
+    async fn run_job(&self, job: BackupJob) -> Result<(), Failure> {
         match job {
             BackupJob::Check(family) => open_checked(&self.cx, family).await.map(drop),
             BackupJob::Publish(family) => publish_family(&self.cx, family).await,
             BackupJob::Age(family) => {
-                log_backup(&self.cx, BackupCommand::Age((family, time_of(&self.cx, family)))).await
+                Ok(log_backup(&self.cx, BackupCommand::Age((family, time_of(&self.cx, family)))).await?)
             }
             BackupJob::Point(volume) => make_point(&self.cx, volume).await,
-            BackupJob::Abort(volume, point) => log_backup(&self.cx, BackupCommand::Abort((volume, point))).await,
+            BackupJob::Abort(volume, point) => Ok(log_backup(&self.cx, BackupCommand::Abort((volume, point))).await?),
             BackupJob::Reap(branch) => reap(&self.cx, branch).await,
-            BackupJob::Unpin(id) => log_backup(&self.cx, BackupCommand::Pin((id, None))).await,
+            BackupJob::Unpin(id) => Ok(log_backup(&self.cx, BackupCommand::Pin((id, None))).await?),
         }
     }
 
@@ -81,9 +80,6 @@ impl BackupScheduler<'_> {
     fn due_jobs(&self, busy: &BTreeSet<BackupJob>, attempts: &Attempts) -> Vec<BackupJob> {
         let (mut memory, now) = (self.cx.memory.lock(), self.cx.clock.boot_ns());
         self.cx.view(|s| {
-            if s.level() < level::POINTS {
-                return Vec::new();
-            }
             memory.backup.retain(s);
             let ready = s.volumes().filter(|v| v.state == VolumeState::Ready);
             let mut of_volumes: Vec<_> = ready.filter_map(|v| self.volume_job(s, v, &mut memory, now)).collect();
@@ -116,8 +112,7 @@ impl BackupScheduler<'_> {
         let branch = s.branch_of(v.id);
         let schedule =
             branch.map_or(self.cx.settings.backup(), |(_, branch)| branch.schedule(self.cx.settings.backup()));
-        let is_old = v.partitions.iter().any(|p| memory.leaders.get(p).is_some_and(|l| l.level < POINTS_LEVEL));
-        let is_on = schedule.every_ms > 0 && !is_old;
+        let is_on = schedule.every_ms > 0;
         let newest = branch.and_then(|(family, branch)| family.newest(branch));
         let changed = memory.differs(s, v, newest);
         let unsaved = memory.differs(s, v, branch.and_then(|(family, branch)| family.newest_stored(branch)));

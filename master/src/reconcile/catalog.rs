@@ -1,7 +1,11 @@
 //! Publishes catalogs, and notices when the store is no longer this cluster's (PROTOCOL 89, 90).
 
 use super::{context::JobContext, family::log_backup, objects::PAGE};
-use crate::{catalogs, core::Halt, marker, stores::WholeStore};
+use crate::{
+    catalogs,
+    core::Halt,
+    stores::{WholeStore, marker},
+};
 use fusefs_cluster_state::{
     ClusterCommand, ClusterState,
     command::{EndSession, backup::BackupCommand},
@@ -11,16 +15,16 @@ use fusefs_data_path::{
     StoreError,
     object::{PutMode, list_all, read_marker},
 };
-use fusefs_types::{FamilyId, SessionId, StoreId, VolumeId, backup::ChainId};
+use fusefs_types::{Failure, FamilyId, SessionId, StoreId, VolumeId, backup::ChainId};
 
 /// Catalogs of a family that stay: the newest, and one in case that gets damaged.
 const CATALOGS_KEPT: usize = 2;
 
 /// Opens the store of a family. Once per term, this first makes sure that the store is this cluster's and has no
 /// catalog that the masters have forgotten.
-pub(super) async fn open_checked(cx: &JobContext<'_>, id: FamilyId) -> Result<WholeStore, String> {
+pub(super) async fn open_checked(cx: &JobContext<'_>, id: FamilyId) -> Result<WholeStore, Failure> {
     let record = cx.view(|s| s.store(s.family(id)?.store).cloned()).ok_or("its store is unknown")?;
-    let store = cx.stores.open_whole(record).await.map_err(|r| r.message)?;
+    let store = cx.stores.open_whole(record).await?;
     let is_checked = cx.memory.lock().backup.checked.get(&id) == Some(&true);
     if is_checked && taken_over(cx, store.record.id).is_none() {
         return Ok(store);
@@ -35,7 +39,8 @@ pub(super) async fn open_checked(cx: &JobContext<'_>, id: FamilyId) -> Result<Wh
              Restore onto a new cluster: fusefs backup restore",
             store.record.name,
             newer.key()
-        ));
+        )
+        .into());
     }
     cx.memory.lock().backup.checked.insert(id, true);
     Ok(store)
@@ -43,12 +48,12 @@ pub(super) async fn open_checked(cx: &JobContext<'_>, id: FamilyId) -> Result<Wh
 
 /// Fails unless the store's marker names this cluster. If it names another, the store's writing sessions end:
 /// what they write would never reach the restored volumes. New sessions are refused too, unless they are read-only.
-pub(super) async fn check_marker(cx: &JobContext<'_>, store: &WholeStore) -> Result<(), String> {
+pub(super) async fn check_marker(cx: &JobContext<'_>, store: &WholeStore) -> Result<(), Failure> {
     let (id, name) = (store.record.id, &store.record.name);
     let owner = read_marker(&*store.objects).await.map_err(|e| failed(store, "read the marker", &e))?;
     let Some(owner) = owner else {
         cx.memory.lock().backup.unmarked.insert(id);
-        return Err(marker::missing(name));
+        return Err(marker::missing(&store.record));
     };
     if owner == cx.view(ClusterState::cluster) {
         cx.memory.lock().backup.foreign.remove(&id);
@@ -65,7 +70,7 @@ pub(super) async fn check_marker(cx: &JobContext<'_>, store: &WholeStore) -> Res
         let end = EndSession { session, token: None, leftovers: 0, at_ns: cx.now_ns() };
         cx.commit(ClusterCommand::EndSession(end)).await.map_err(Halt::into_text)?;
     }
-    Err(taken_over(cx, id).unwrap_or_default())
+    Err(taken_over(cx, id).unwrap_or_default().into())
 }
 
 /// Why a store must not be used, if another cluster has restored its volumes.
@@ -74,7 +79,7 @@ pub(super) fn taken_over(cx: &JobContext<'_>, store: StoreId) -> Option<String> 
     cx.view(|s| memory.backup.taken_over(s, store))
 }
 
-pub(super) async fn publish_family(cx: &JobContext<'_>, id: FamilyId) -> Result<(), String> {
+pub(super) async fn publish_family(cx: &JobContext<'_>, id: FamilyId) -> Result<(), Failure> {
     let store = open_checked(cx, id).await?;
     let Some(family) = cx.view(|s| s.family(id).cloned()) else { return Ok(()) };
     let name = family.catalog_name();
@@ -96,7 +101,7 @@ pub(super) async fn publish_family(cx: &JobContext<'_>, id: FamilyId) -> Result<
     let chains = delete_chains(cx, &store, id, Some(&family)).await;
     let catalogs = if family.is_pointless() { Ok(()) } else { delete_catalogs(&store, name, CATALOGS_KEPT).await };
     if let Err(why) = chains.and(catalogs) {
-        tracing::warn!(family = %id, why, "old catalogs or images stay in the store for now");
+        tracing::warn!(family = %id, %why, "old catalogs or images stay in the store for now");
     }
     Ok(())
 }
@@ -123,7 +128,7 @@ pub(super) async fn delete_partial_uploads(cx: &JobContext<'_>, volume: VolumeId
         && let Ok(store) = open_checked(cx, id).await
         && let Err(why) = delete_chains(cx, &store, id, None).await
     {
-        tracing::debug!(family = %id, why, "partial uploads stay in the store for now");
+        tracing::debug!(family = %id, %why, "partial uploads stay in the store for now");
     }
 }
 
@@ -133,7 +138,7 @@ async fn delete_chains(
     store: &WholeStore,
     id: FamilyId,
     stored: Option<&Family>,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     let Some(family) = cx.view(|s| s.family(id).cloned()) else { return Ok(()) };
     let mut used = family.chains();
     used.extend(stored.into_iter().flat_map(Family::ledger_chains));
@@ -151,20 +156,20 @@ async fn delete_chains(
 }
 
 /// Deletes the catalogs up to `newest`, except the last `kept`.
-async fn delete_catalogs(store: &WholeStore, newest: CatalogName, kept: usize) -> Result<(), String> {
+async fn delete_catalogs(store: &WholeStore, newest: CatalogName, kept: usize) -> Result<(), Failure> {
     let all = catalogs::list(&*store.objects, Some(newest.family)).await;
     let all = all.map_err(|e| failed(store, "list catalogs", &e))?;
     let old: Vec<String> = all.range(..=newest).rev().skip(kept).map(|(name, _)| name.key()).collect();
     delete(store, &old).await
 }
 
-async fn delete(store: &WholeStore, keys: &[String]) -> Result<(), String> {
+async fn delete(store: &WholeStore, keys: &[String]) -> Result<(), Failure> {
     for page in keys.chunks(PAGE as usize) {
         store.objects.delete(page).await.map_err(|e| failed(store, "delete old catalogs or images", &e))?;
     }
     Ok(())
 }
 
-pub(super) fn failed(store: &WholeStore, action: &str, error: &StoreError) -> String {
-    format!("cannot {action} in store {}: {error}", store.record.name)
+pub(super) fn failed(store: &WholeStore, action: &str, error: &StoreError) -> Failure {
+    error.of(store.record.id).within(format!("cannot {action} in store {}", store.record.name))
 }

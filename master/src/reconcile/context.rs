@@ -1,9 +1,8 @@
 //! All that a job gets of its master.
 
-use super::orders::NodeOrders;
+use super::commands::NodeCommands;
 use crate::{
-    core::{Core, Halt, HaltResult, Leading},
-    key_survey::KeySurvey,
+    core::{Core, Halt, HaltResult, Leading, key_survey::KeySurvey},
     memory::Memory,
     settings::MasterSettings,
     stores::Stores,
@@ -26,14 +25,14 @@ pub(super) struct JobContext<'a> {
     pub stores: &'a Stores,
     /// What heartbeats have reported, and what a job shares with calls or other jobs.
     pub memory: &'a Mutex<Memory>,
-    pub orders: NodeOrders<'a>,
+    pub commands: NodeCommands<'a>,
     leading: Leading<'a>,
 }
 
 impl JobContext<'_> {
     pub fn new(core: &Core) -> JobContext<'_> {
         let (Core { settings, clock, rng, stores, memory, .. }, leading) = (core, core.leading_for_jobs());
-        JobContext { settings, clock: &**clock, rng: &**rng, stores, memory, orders: NodeOrders(leading), leading }
+        JobContext { settings, clock: &**clock, rng: &**rng, stores, memory, commands: NodeCommands(leading), leading }
     }
 
     pub fn view<R>(&self, f: impl FnOnce(&ClusterState) -> R) -> R {
@@ -76,13 +75,9 @@ impl JobContext<'_> {
         self.leading.end(session, None, 0).await
     }
 
-    /// Ends a session for its silence. Its mount may return, once all masters can record that.
-    pub async fn lapse(&self, session: SessionId) -> HaltResult<()> {
-        let command = ClusterCommand::LapseSession((session, self.now_ns()));
-        match command.level() > self.view(ClusterState::level) {
-            true => self.revoke(session).await,
-            false => self.leading.end_by(session, command).await,
-        }
+    /// Ends a session for its silence. Its mount may return.
+    pub async fn expire(&self, session: SessionId) -> HaltResult<()> {
+        self.leading.end_by(session, ClusterCommand::ExpireSession((session, self.now_ns()))).await
     }
 
     pub async fn note_addresses(&self) {
@@ -103,7 +98,7 @@ impl JobContext<'_> {
         if is_done { counters.moved += 1 } else { counters.abandoned += 1 }
     }
 
-    /// Newest level that each other master knows; 0 = it does not answer, or is of an earlier version.
+    /// Newest level that each other master knows; 0 = it does not respond, or is of an earlier version.
     pub async fn known_levels(&self) -> Vec<u32> {
         let own = self.settings.address();
         let others = self.leading.masters().into_iter().filter(|(addr, ..)| addr != own);
@@ -116,7 +111,7 @@ impl JobContext<'_> {
 impl From<Halt> for Setback {
     fn from(halt: Halt) -> Setback {
         match halt {
-            Halt::Refused(refusal) => Setback::of(refusal.error, refusal.message),
+            Halt::Refused(refusal) => Setback::of(refusal.error, refusal),
             Halt::Again => Setback::Waits(halt.into_text()),
         }
     }

@@ -6,12 +6,13 @@ use super::{
     context::{JobContext, volume_item},
     level::raise_volume,
     seed::{cannot_load, seeds},
+    volume_markers::mark_new,
 };
 use async_trait::async_trait;
 use fusefs_cluster_state::{ClusterCommand, command, placement, record::Volume};
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult, Setback};
 use fusefs_types::{
-    FsError, PartitionId, ReplicaId, RootDir, VolumeId,
+    Failure, FsError, PartitionId, ReplicaId, RootDir, VolumeId,
     backup::ReplicaSeed,
     cluster::{Member, NodeCall, NodeReply, ReplicaSpec, StoreCredentials, StoreRecord, VolumeState},
     txn::Internal,
@@ -24,7 +25,7 @@ pub(super) enum Unready {
     /// Its metanode loads the image.
     Loading,
     /// The image cannot be loaded. Another metanode would fare no better.
-    Unloadable(String),
+    Unloadable(Failure),
     /// Its metanode is down or refuses it.
     Refused(String),
 }
@@ -48,7 +49,7 @@ impl BackgroundJob for CreationJob<'_> {
 impl CreationJob<'_> {
     async fn create_volume_step(&self, v: &Volume) -> JobResult {
         let Some(store) = self.cx.view(|s| s.store_of(v.id, v.store)) else { return Ok(()) };
-        let credentials = self.cx.stores.credentials(&store).await.map_err(|r| self.stuck(v.id, r.message.into()))?;
+        let credentials = self.cx.stores.credentials(&store).await.map_err(|r| self.stuck(v.id, r.into()))?;
         let seeds = seeds(&self.cx, v, &credentials).map_err(|why| self.waits(v.id, Setback::Waits(why)))?;
         let is_seeded = !seeds.is_empty();
         let mut seeds = seeds.into_iter();
@@ -81,6 +82,7 @@ impl CreationJob<'_> {
             self.give_root(v).await.map_err(|why| self.stuck(v.id, why))?;
         }
         raise_volume(&self.cx, v.id).await.map_err(|why| self.stuck(v.id, why))?;
+        Box::pin(mark_new(&self.cx, v)).await;
         self.cx.memory.lock().is_ready(v.id, self.cx.clock.boot_ns());
         self.cx.commit(ClusterCommand::VolumeReady(v.id)).await?;
         tracing::info!(volume = v.spec.name, redundancy = v.redundancy, "volume ready");
@@ -96,7 +98,7 @@ impl CreationJob<'_> {
         let first = v.partitions.first().filter(|_| root != RootDir::default());
         let Some(partition) = first else { return Ok(()) };
         let given =
-            self.cx.orders.order_leader(*partition, &NodeCall::Command(*partition, Internal::GiveRoot(root))).await;
+            self.cx.commands.command_leader(*partition, &NodeCall::Command(*partition, Internal::GiveRoot(root))).await;
         let why = |error| format!("partition {partition} has not given the root to its owner: {error}");
         given.map(drop).map_err(|r| Setback::of(r.error, why(r.error)))
     }
@@ -115,7 +117,7 @@ impl CreationJob<'_> {
         why
     }
 
-    /// After `replace_after_ms` without an answer: chooses again among living metanodes. The old replicas are doomed.
+    /// After `replace_after_ms` without a reply, chooses again among live metanodes. The old replicas are doomed.
     async fn place_anew(&self, v: &Volume) {
         let since = self.cx.memory.lock().creating.get(&v.id).map(|(since, _)| *since);
         let waited = since.map_or(0, |s| self.cx.clock.boot_ns().saturating_sub(s) / 1_000_000);
@@ -137,7 +139,7 @@ impl CreationJob<'_> {
     }
 }
 
-/// Orders the replicas of a partition that are not reported yet. Returns what each one that does not run lacks.
+/// Requests the replicas of a partition that are not reported yet. Returns what each one that does not run lacks.
 pub(super) async fn create_partition(
     cx: &JobContext<'_>,
     v: &Volume,
@@ -147,7 +149,7 @@ pub(super) async fn create_partition(
 ) -> Vec<Unready> {
     let found = cx.view(|s| s.partition(partition).map(|p| (s.members(p), p.ranges.clone())));
     let Some((members, ranges)) = found else { return Vec::new() };
-    let orders = members.iter().filter(|m| !reported(cx, m, partition)).map(|m| {
+    let commands = members.iter().filter(|m| !reported(cx, m, partition)).map(|m| {
         let spec = ReplicaSpec {
             partition,
             replica: m.replica,
@@ -163,9 +165,11 @@ pub(super) async fn create_partition(
             None => (false, NodeCall::CreateReplica(spec)),
         };
         async move {
-            let why = match cx.orders.order(&m.addr, v.id, call).await {
+            let why = match cx.commands.send_to(&m.addr, v.id, call).await {
                 Ok(NodeReply::Ok) if is_seeded => return Some(Unready::Loading),
-                Ok(NodeReply::Problems(why)) => return Some(Unready::Unloadable(why.join("; "))),
+                Ok(NodeReply::Problems(why, cause)) => {
+                    return Some(Unready::Unloadable(Failure { text: why.join("; "), cause }));
+                }
                 Ok(_) => return None,
                 Err(r) if matches!(r.error, FsError::Unavailable | FsError::TimedOut) => "does not answer".into(),
                 Err(r) => format!("refuses replica {}: {}", m.replica, r.error),
@@ -173,7 +177,7 @@ pub(super) async fn create_partition(
             Some(Unready::Refused(format!("metanode {} {why}", m.addr)))
         }
     });
-    join_all(orders).await.into_iter().flatten().collect()
+    join_all(commands).await.into_iter().flatten().collect()
 }
 
 /// The node's last heartbeat named the replica.

@@ -2,9 +2,12 @@
 //! digests, one partition after the other, and the group's leader who the members are. `fusefs status` names a
 //! difference for as long as it is found. A new leading master knows of none, so it compares the replicas of a
 //! partition before it takes one away. A replica that is alone against all others does not lead, and is made anew.
+//!
+//! The comparison can miss a partition that changes constantly. A rebuild needs a free metanode, and after a master
+//! failover the diverged replica can lead until the next comparison.
 
 use super::{context::JobContext, moves::compare_members};
-use crate::healing::LoneReplica;
+use crate::memory::healing::LoneReplica;
 use async_trait::async_trait;
 use fusefs_cluster_state::record::Partition;
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
@@ -21,8 +24,8 @@ const EVERY_NS: u64 = 5_000_000_000;
 const TRIES: usize = 5;
 /// A replica that is to go waits no longer for a comparison: a partition may change all the time.
 const WAIT_NS: u64 = 10_000_000_000;
-/// For so long people are told of a replica that has differed, and its metanode keeps its data. Meanwhile no other
-/// replica of its partition is replaced for differing.
+/// For this long a replica that has differed is reported to operators, and its metanode keeps its data. Meanwhile no
+/// other replica of its partition is replaced for differing.
 const LONE_NS: u64 = 24 * 3600 * 1_000_000_000;
 
 /// Replicas that name the same log entry.
@@ -82,7 +85,7 @@ impl BackgroundJob for DigestJob<'_> {
 }
 
 impl DigestJob<'_> {
-    /// Such a replica would answer clients from its state, and delete objects that only the others need.
+    /// Such a replica would serve clients from its state, and delete objects that only the others need.
     async fn depose_lone_replicas(&self) {
         let leading: Vec<(PartitionId, ReplicaId)> = {
             let memory = self.cx.memory.lock();
@@ -90,7 +93,7 @@ impl DigestJob<'_> {
             lone.filter(|(id, lone)| memory.leaders.get(id).is_some_and(|leader| leader.replica == *lone)).collect()
         };
         // What fails is tried again with the next pass.
-        join_all(leading.into_iter().map(|(id, lone)| self.cx.orders.have_hand_over(id, lone, ReplicaId(0)))).await;
+        join_all(leading.into_iter().map(|(id, lone)| self.cx.commands.request_transfer(id, lone, ReplicaId(0)))).await;
     }
 }
 
@@ -127,7 +130,7 @@ async fn compare_replicas(cx: &JobContext<'_>, id: PartitionId) {
     let Some((volume, members)) = living_members(cx, id) else { return };
     for _ in 0..TRIES {
         let asked = members.iter().map(|m| async move {
-            match cx.orders.order(&m.addr, volume, NodeCall::Digest(id)).await {
+            match cx.commands.send_to(&m.addr, volume, NodeCall::Digest(id)).await {
                 Ok(NodeReply::Digest(index, digest)) => Some((m, index, digest)),
                 _ => None,
             }
@@ -140,7 +143,7 @@ async fn compare_replicas(cx: &JobContext<'_>, id: PartitionId) {
     }
 }
 
-/// `whole`: all replicas that have answered are in it. False: replicas differ, and another look may tell more.
+/// `whole`: all replicas that replied are in `found`. Returns false if replicas differ and another try may show more.
 fn note_comparison(cx: &JobContext<'_>, id: PartitionId, found: &Comparison<'_>, whole: bool) -> bool {
     let (mut memory, at) = (cx.memory.lock(), cx.clock.boot_ns());
     memory.seen_together.insert(id, found.same.iter().map(|(m, _)| m.replica).collect());

@@ -14,7 +14,7 @@ pub(super) struct DoomedReplicasJob<'a> {
 
 #[async_trait]
 impl BackgroundJob for DoomedReplicasJob<'_> {
-    /// Destroys doomed replicas on nodes that answer; the others stay doomed until they come back.
+    /// Destroys doomed replicas on nodes that respond; the others stay doomed until they come back.
     async fn step(&mut self, attempts: &Attempts) -> JobResult {
         let doomed: Vec<_> = {
             let memory = self.cx.memory.lock();
@@ -30,11 +30,11 @@ impl BackgroundJob for DoomedReplicasJob<'_> {
         }
         let silent =
             |node| self.cx.memory.lock().silent_ms(node, self.cx.clock.boot_ns()) > self.cx.settings.node_silent_ms;
-        let orders = self.cx.orders;
+        let commands = self.cx.commands;
         let sent = doomed.into_iter().filter(|(_, d, _)| !silent(d.node)).map(|(replica, d, addr)| async move {
             let call = NodeCall::DestroyReplica(d.partition, replica, d.node);
             // Another metanode may have the address now: the tombstone stays until its own metanode confirms it.
-            let work = async { Ok(orders.order(&addr, VolumeId(0), call).await?) };
+            let work = async { Ok(commands.send_to(&addr, VolumeId(0), call).await?) };
             attempts.run(&format!("replica {replica} on {addr}"), work).await.ok().map(|_| replica)
         });
         let done: Vec<ReplicaId> = join_all(sent).await.into_iter().flatten().collect();

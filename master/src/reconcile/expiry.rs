@@ -1,10 +1,12 @@
 //! Expiry and eviction of sessions.
+//!
+//! A silent session ends later than usual if the masters fail over or lose contact with its partitions.
 
 use super::context::JobContext;
 use async_trait::async_trait;
-use fusefs_cluster_state::{level, record::Session};
+use fusefs_cluster_state::record::Session;
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
-use fusefs_types::{PartitionId, SessionId, cluster::IMPORTER, ops::EVICTION_LEVEL};
+use fusefs_types::{SessionId, cluster::IMPORTER};
 use std::collections::BTreeMap;
 
 /// See the module.
@@ -15,8 +17,8 @@ pub(super) struct ExpiryJob<'a> {
 #[async_trait]
 impl BackgroundJob for ExpiryJob<'_> {
     /// Ends sessions that were not renewed for `session_ttl_ms`. That is a committed decision. Silence counts only
-    /// while this master would hear of a living client (`memory/deafness.rs`). The last lease of it must be without a
-    /// gap: the client may have come back during one.
+    /// while reports of a live client would reach this master (`memory/unreachable_time.rs`). The last lease of it must
+    /// be without a gap: the client may have come back during one.
     ///
     /// A node mounts an attached volume once. So a session whose lease is over ends at once when the node has made the
     /// mount anew, as after a power cut: nothing of it can come back. Otherwise it would keep its open files for
@@ -30,7 +32,7 @@ impl BackgroundJob for ExpiryJob<'_> {
             let mut memory = self.cx.memory.lock();
             let silent_ms = self.cx.settings.node_silent_ms;
             let late_ms = silent_ms.saturating_add(self.cx.settings.background_ms);
-            self.cx.view(|s| memory.note_deafness(s, now, silent_ms, late_ms));
+            self.cx.view(|s| memory.note_unreachable(s, now, silent_ms, late_ms));
             let silent = |x: &Session, ms: u64| memory.counted_silence_ms(x.id, now) > ms;
             let (lease, ttl) = (self.cx.settings.lease_ms, self.cx.settings.session_ttl_ms);
             self.cx.view(|s| {
@@ -50,33 +52,36 @@ impl BackgroundJob for ExpiryJob<'_> {
         };
         for (session, is_replaced) in expired {
             tracing::info!(%session, "session expired");
-            if is_replaced { self.cx.revoke(session).await? } else { self.cx.lapse(session).await? }
+            if is_replaced { self.cx.revoke(session).await? } else { self.cx.expire(session).await? }
         }
         for (session, client) in self.due_for_eviction(now) {
-            tracing::warn!(%session, ?client, "evicting a silent session that others wait for");
-            self.cx.lapse(session).await?;
+            tracing::warn!(%session, ?client, "evicting an unresponsive session that others wait for");
+            self.cx.expire(session).await?;
         }
         Ok(())
     }
 }
 
 impl ExpiryJob<'_> {
-    /// Each with the description of its client. Its lease is over, and all its partitions can fence it.
+    /// The sessions to evict, each with the description of its client. The client is silent beyond its lease, or does
+    /// not respond to a recall, and all its partitions have a leader to fence it.
     fn due_for_eviction(&self, now: u64) -> Vec<(SessionId, String)> {
         // Its last renewal may be this much older than its silence.
         let renewal_ms = self.cx.settings.lease_ms / 3;
         let mut memory = self.cx.memory.lock();
         self.cx.view(|s| {
             memory.keep_silences(|session| s.session(session).is_some());
-            let can_fence = |p: &PartitionId| memory.leaders.get(p).is_some_and(|l| l.level >= EVICTION_LEVEL);
             let is_due = |x: &&Session| {
-                memory.contended(x.id, now).is_some()
-                    && s.evict_after_s(x.volume)
-                        .is_some_and(|limit| memory.is_due_for_eviction(x.id, limit * 1000 + renewal_ms, now))
-                    && memory.counted_silence_ms(x.id, now) > self.cx.settings.lease_ms
-                    && x.attached.iter().all(can_fence)
+                let is_late = |limit_ms: u64| {
+                    let is_silent = memory.is_due_for_eviction(x.id, limit_ms + renewal_ms, now)
+                        && memory.counted_silence_ms(x.id, now) > self.cx.settings.lease_ms;
+                    is_silent || memory.has_missed_recall(x.id, limit_ms, now)
+                };
+                (memory.contended(x.id, now).is_some() || memory.is_awaited(x.id, now))
+                    && s.evict_after_s(x.volume).is_some_and(|seconds| is_late(seconds * 1000))
+                    && x.attached.iter().all(|p| memory.leaders.contains_key(p))
             };
-            let open = s.sessions().filter(|x| x.ending.is_none() && s.level() >= level::EVICTION);
+            let open = s.sessions().filter(|x| x.ending.is_none());
             open.filter(is_due).map(|x| (x.id, x.client.clone())).collect()
         })
     }

@@ -76,8 +76,8 @@ pub(super) struct FileDataJob<'a> {
 
 impl<'a> FileDataJob<'a> {
     pub(super) fn new(cx: JobContext<'a>) -> Self {
-        let planted = hooks::variable("FUSEFS_PLANT_DATA_CHECK_MS").and_then(|ms| ms.to_str()?.parse().ok());
-        let every = planted.map_or(EVERY, Duration::from_millis);
+        let injected = hooks::variable("FUSEFS_PLANT_DATA_CHECK_MS").and_then(|ms| ms.to_str()?.parse().ok());
+        let every = injected.map_or(EVERY, Duration::from_millis);
         Self { cx, every, paces: BTreeMap::new(), due: BTreeMap::new(), looked: None }
     }
 
@@ -171,7 +171,7 @@ async fn open_own(cx: &JobContext<'_>, record: StoreRecord) -> JobResult<Option<
     if taken_over(cx, record.id).is_some() {
         return Ok(None);
     }
-    let store = cx.stores.open_whole(record).await.map_err(|r| r.message)?;
+    let store = cx.stores.open_whole(record).await?;
     check_marker(cx, &store).await?;
     Ok(Some(store))
 }
@@ -197,7 +197,7 @@ async fn search(cx: &JobContext<'_>, store: &WholeStore, v: &Volume, pages: &mut
         lives_of(cx, *partition, None, 1).await.map_err(Setback::Waits)?; // or the listing would be in vain
     }
     let own = cx.view(|s| s.store_of(v.id, v.store)).ok_or("its store is unknown")?;
-    let objects = cx.stores.open(&own).await.map_err(|r| r.message)?;
+    let objects = cx.stores.open(&own).await?;
     let mut search = LossSearch { cx, volume: v.id, store, objects, pages, lost: None };
     for range in divide(cx, v, search.pages).await? {
         let mut first = Some(0);
@@ -216,8 +216,8 @@ async fn search(cx: &JobContext<'_>, store: &WholeStore, v: &Volume, pages: &mut
 
 /// Ranges whose keys fit into memory. For a volume that needs several, this reads all its records.
 async fn divide(cx: &JobContext<'_>, v: &Volume, pages: &mut u32) -> JobResult<Vec<NameRange>> {
-    let planted = hooks::variable("FUSEFS_PLANT_DATA_CHECK_OBJECTS").and_then(|count| count.to_str()?.parse().ok());
-    let most = planted.unwrap_or(RANGE_OBJECTS);
+    let injected = hooks::variable("FUSEFS_PLANT_DATA_CHECK_OBJECTS").and_then(|count| count.to_str()?.parse().ok());
+    let most = injected.unwrap_or(RANGE_OBJECTS);
     let objects = |partition: &PartitionId| Some(cx.memory.lock().leaders.get(partition)?.usage.objects);
     if v.partitions.iter().filter_map(objects).sum::<u64>() <= most {
         return Ok(vec![NameRange::default()]);

@@ -15,13 +15,7 @@ use fusefs_cluster_state::{
     record::Volume,
 };
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult, Setback};
-use fusefs_types::{
-    PartitionId, VolumeId,
-    cluster::VolumeState,
-    problems::SPACE,
-    trash::{TRASH_LEVEL, kept_seconds},
-    txn::Internal,
-};
+use fusefs_types::{PartitionId, VolumeId, cluster::VolumeState, problems::SPACE, trash::kept_seconds, txn::Internal};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -146,9 +140,9 @@ impl GrowthJob<'_> {
             raise(&self.cx, (partition, level)).await?;
             return Err(waits("its leader has not reported the volume's level"));
         }
-        let is_told = level >= TRASH_LEVEL && self.cx.view(|s| *s.planted != GrowthBugs::SkipsTrash);
+        let is_told = self.cx.view(|s| *s.injected != GrowthBugs::SkipsTrash);
         let Some(seconds) = kept_seconds(&v.spec.labels).filter(|_| is_told) else { return Ok(()) };
         let keep = Internal::SetTrash { keep_ms: seconds.saturating_mul(1000), generation: v.generation };
-        self.cx.orders.command(partition, keep).await
+        self.cx.commands.command(partition, keep).await
     }
 }

@@ -1,5 +1,7 @@
-//! Which replicas should move: the plan is a function of the masters' state (`cluster-state::heal`) and of what this
-//! master has heard. Metanodes that were to be removed are forgotten when they have nothing left.
+//! Which replicas should move: the plan is a function of the masters' state (`cluster-state::heal`) and of the reports
+//! that this master has received. Metanodes that were to be removed are forgotten when they have nothing left.
+//!
+//! A master failover restarts the wait before a lost replica is rebuilt.
 
 use super::{context::JobContext, digests::has_compared, moves::advance, recover::advance_recovery};
 use crate::{
@@ -130,7 +132,7 @@ impl MovesJob<'_> {
     }
 }
 
-/// What this master has heard, as the plan wants it.
+/// The reports that this master has received, in the form that the plan takes.
 pub(super) fn heal_facts(cx: &JobContext<'_>, memory: &Memory, now: u64) -> HealFacts {
     let leaders = memory.leaders_by_node();
     let node = |(id, seen): (&NodeId, &Seen)| {
@@ -138,7 +140,6 @@ pub(super) fn heal_facts(cx: &JobContext<'_>, memory: &Memory, now: u64) -> Heal
         let short = h.faults.iter().any(|f| f.key == SPACE || f.key == MEMORY);
         let facts = NodeFacts {
             silent_ms: memory.silent_ms(*id, now),
-            moves: h.orders > 0,
             full: short || memory.heal.passed_over.contains_key(id),
             memory_used: h.memory_used,
             leaders: leaders.of(*id),

@@ -2,13 +2,13 @@
 //! Reports a source whose credential any master lacks.
 
 use super::{catalog::taken_over, context::JobContext};
-use crate::{key_survey::KeySurvey, marker};
+use crate::{core::key_survey::KeySurvey, stores::marker};
 use async_trait::async_trait;
 use fusefs_cluster_state::{ClusterCommand, ClusterState};
 use fusefs_data_path::object::probe::verdict;
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult, Setback};
 use fusefs_types::{
-    StoreId,
+    Cause, Failure, StoreFault, StoreId,
     cluster::{CheckDepth, ProbeCheck, StoreKind, StoreRecord},
 };
 use futures::future::join_all;
@@ -35,7 +35,7 @@ struct WatchedStore {
     /// The store's recorded probe, as last seen.
     recorded: Vec<ProbeCheck>,
     /// Keys whose probe could not delete its objects, when, and why. Each repetition would leave more.
-    littering: Option<(KeySurvey, Instant, String)>,
+    littering: Option<(KeySurvey, Instant, Failure)>,
     /// The keyring that the bucket was last seen to have, and when.
     keyring: Option<(Vec<u8>, Instant)>,
 }
@@ -101,7 +101,7 @@ impl WatchedStore {
         let tended = self.tend_keyring(cx, &store).await;
         match (self.check_keys(cx, store).await, tended) {
             // Its remedy also cures a lost key, and a report has no room for both.
-            (_, Err(Setback::Failed(why))) if why.contains("is unfinished") => return Err(why.into()),
+            (_, Err(Setback::Failed(why))) if why.cause == Some(Cause::UnfinishedRekey) => return Err(why.into()),
             (keys, keyring) => keys.and(keyring)?,
         }
         self.compared = Some(Instant::now());
@@ -138,12 +138,15 @@ impl WatchedStore {
             let survey = cx.survey_keys(&store, depth).await;
             // A report has room for few stores, and must keep some for a lost key.
             let is_first = cx.view(|s| s.stores().find(|x| x.coding().is_encrypted()).map(|x| x.id)) == Some(store.id);
-            let survey = if is_first { survey } else { survey.without(crate::master_keys::EXPOSURE_CHECK) };
+            let survey = if is_first { survey } else { survey.without(crate::stores::keys::master::EXPOSURE_CHECK) };
             if let Some(why) = survey.failure() {
-                if marker::is_missed_in(&why) && cx.view(|s| marker::is_used(s, store.id)) {
+                let is_unmarked = survey.failed_checks().any(|check| check.fault == Some(StoreFault::MarkerMissing));
+                if is_unmarked && cx.view(|s| marker::is_used(s, store.id)) {
                     cx.memory.lock().backup.unmarked.insert(store.id);
                 }
-                self.littering = why.contains("delete: ").then(|| (keys, Instant::now(), why.clone()));
+                let why = Failure::of_store(store.id, survey.fault(), why);
+                let litters = survey.failed_checks().any(|check| check.name == "delete");
+                self.littering = litters.then(|| (keys, Instant::now(), why.clone()));
                 return Err(why.into());
             }
             if has_failed(&store) && keys.difference().is_none() && taken_over(&cx, store.id).is_none() {
@@ -157,8 +160,9 @@ impl WatchedStore {
 
 /// Whether a metanode does not find the cluster's marker in it.
 fn is_doubted_by_a_metanode(cx: &JobContext<'_>, store: &StoreRecord) -> bool {
-    let (words, memory) = (format!("as this metanode sees store {},", store.name), cx.memory.lock());
-    let is_named = memory.nodes.values().flat_map(|seen| &seen.heartbeat.faults).any(|f| f.text.contains(&words));
+    let (doubt, memory) = (Some(Cause::Store(store.id, StoreFault::NotOurs)), cx.memory.lock());
+    let mut jobs = memory.nodes.values().flat_map(|seen| &seen.heartbeat.faults).flat_map(|fault| &fault.job);
+    let is_named = jobs.any(|job| job.cause == doubt);
     is_named && !memory.backup.foreign.contains_key(&store.id)
 }
 

@@ -15,21 +15,24 @@ use fusefs_cluster_state::{
     record::Volume,
 };
 use fusefs_data_path::{ObjectStore, StoreError, object::PutMode};
-use fusefs_types::backup::{ChainId, ObjectLife, PointNeeds};
+use fusefs_types::{
+    Failure,
+    backup::{ChainId, ObjectLife, PointNeeds},
+};
 
 /// Objects on one page of a ledger: under 1 MB.
 const PAGE_OBJECTS: u32 = 16_384;
 
-pub(super) async fn retire(cx: &JobContext<'_>, v: &Volume) -> Result<(), String> {
+pub(super) async fn retire(cx: &JobContext<'_>, v: &Volume) -> Result<(), Failure> {
     let ledger = if v.served { write_ledger(cx, v).await.map(Some) } else { Ok(None) };
     if ledger.is_err() {
         delete_partial_uploads(cx, v.id).await;
     }
     let ledger = ledger?;
-    log_backup(cx, BackupCommand::Retire(RetireVolume { volume: v.id, ledger })).await
+    Ok(log_backup(cx, BackupCommand::Retire(RetireVolume { volume: v.id, ledger })).await?)
 }
 
-async fn write_ledger(cx: &JobContext<'_>, v: &Volume) -> Result<(ChainId, Vec<u32>), String> {
+async fn write_ledger(cx: &JobContext<'_>, v: &Volume) -> Result<(ChainId, Vec<u32>), Failure> {
     let found = cx.view(|s| s.branch_of(v.id).map(|(family, _)| (family.id, family.generation)));
     let (family, generation) = found.ok_or("its restore points are unknown")?;
     let store = open_checked(cx, family).await?;
@@ -52,7 +55,7 @@ async fn write_ledger(cx: &JobContext<'_>, v: &Volume) -> Result<(ChainId, Vec<u
     Ok((chain, all))
 }
 
-pub(super) async fn reap(cx: &JobContext<'_>, id: BranchId) -> Result<(), String> {
+pub(super) async fn reap(cx: &JobContext<'_>, id: BranchId) -> Result<(), Failure> {
     let store = open_checked(cx, id.0).await?;
     let found = cx.view(|s| {
         let family = s.family(id.0)?;
@@ -60,7 +63,7 @@ pub(super) async fn reap(cx: &JobContext<'_>, id: BranchId) -> Result<(), String
         Some((family.place, branch.ledger.clone()?, family.to_reap(branch)?))
     });
     let Some((place, ledger, needs)) = found else { return Ok(()) };
-    let objects = cx.stores.open(&place.within(&store.record)).await.map_err(|r| r.message)?;
+    let objects = cx.stores.open(&place.within(&store.record)).await?;
     let mut held_bytes = 0;
     for (position, (pages, now)) in ledger.pages.iter().zip(&needs).enumerate() {
         for key in (0..*pages).map(|page| page_key(id.0, ledger.chain, position, page)) {
@@ -73,7 +76,7 @@ pub(super) async fn reap(cx: &JobContext<'_>, id: BranchId) -> Result<(), String
             deleted.map_err(|e| failed(&store, "delete objects", &e))?;
         }
     }
-    log_backup(cx, BackupCommand::Reaped(Reaped { branch: id, needs: needs_digest(&needs), held_bytes })).await
+    Ok(log_backup(cx, BackupCommand::Reaped(Reaped { branch: id, needs: needs_digest(&needs), held_bytes })).await?)
 }
 
 /// Deletes the objects that the pass before has kept, and that nothing needs now.

@@ -12,7 +12,7 @@ use super::{
 use async_trait::async_trait;
 use fusefs_cluster_state::record::Session;
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
-use fusefs_types::{Incarnation, ObjectId, SessionId, txn::Internal};
+use fusefs_types::{Failure, Incarnation, ObjectId, SessionId, txn::Internal};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -90,14 +90,14 @@ impl LeftoversJob<'_> {
     }
 
     /// Deletes unreferenced objects of a session's incarnations below this one; returns how many.
-    async fn delete_below(&self, s: &Session, below: Incarnation) -> Result<usize, String> {
+    async fn delete_below(&self, s: &Session, below: Incarnation) -> Result<usize, Failure> {
         let found = self.cx.view(|state| {
             let volume = state.volume(s.volume)?;
             Some((state.store_of(s.volume, volume.store)?, volume.partitions.clone()))
         });
         let (store, partitions) = found.ok_or("its volume or store is unknown")?;
-        let store = self.cx.stores.open(&store).await.map_err(|r| r.message)?;
-        let mut found = list_session(&store, s.id).await?;
+        let (id, store) = (store.id, self.cx.stores.open(&store).await?);
+        let mut found = list_session(&store, s.id).await.map_err(|e| e.of(id).within("listing objects"))?;
         found.retain(|id| id.incarnation < below);
         if found.is_empty() {
             return Ok(0);
@@ -111,7 +111,7 @@ impl LeftoversJob<'_> {
         }
         let keys: Vec<String> = found.iter().filter(|id| !referenced.contains(*id)).map(ObjectId::key).collect();
         for page in keys.chunks(PAGE as usize) {
-            store.delete(page).await.map_err(|e| format!("deleting objects: {e}"))?;
+            store.delete(page).await.map_err(|e| e.of(id).within("deleting objects"))?;
         }
         Ok(keys.len())
     }

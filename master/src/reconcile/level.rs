@@ -10,12 +10,13 @@ use fusefs_jobs::{Attempts, BackgroundJob, JobResult, Setback};
 use fusefs_types::{
     NodeId, PartitionId, VolumeId,
     cluster::{NodeCall, NodeRecord},
+    ops::FLOOR_LEVEL,
     txn::Internal,
 };
 use futures::future::join_all;
 use std::collections::BTreeMap;
 
-/// Longest pause between two questions to the masters.
+/// Longest pause between two queries to the masters.
 const EVERY_MS: u64 = 10_000;
 /// The same while the cluster is new: not all of its masters may run yet.
 const NEW_EVERY_MS: u64 = 1_000;
@@ -96,7 +97,8 @@ fn waited(cx: &JobContext<'_>, since: u64) -> bool {
 }
 
 /// The feature level of each metanode below which it will not go back. That is the one that it knows, if it has for
-/// a while or the cluster is new. Otherwise it is the highest of its groups: an earlier version stops there.
+/// a while or the cluster is new. Otherwise it is the highest of its groups, where an earlier version stops, or the
+/// floor.
 fn lasting_levels(cx: &JobContext<'_>, s: &ClusterState, memory: &mut Memory) -> BTreeMap<NodeId, u32> {
     let (now, new) = (cx.clock.boot_ns(), is_new(cx, s));
     let before = std::mem::take(&mut memory.levels.metanodes);
@@ -105,7 +107,7 @@ fn lasting_levels(cx: &JobContext<'_>, s: &ClusterState, memory: &mut Memory) ->
         _ => now,
     };
     memory.levels.metanodes = s.nodes().map(|n| (n.id, (n.feature_level, since(n)))).collect();
-    let mut lasting: BTreeMap<NodeId, u32> = BTreeMap::new();
+    let mut lasting: BTreeMap<NodeId, u32> = s.nodes().map(|n| (n.id, n.feature_level.min(FLOOR_LEVEL))).collect();
     for partition in s.partitions() {
         let level = memory.leaders.get(&partition.id).map_or(0, |leader| leader.level);
         for (_, node) in &partition.members {
@@ -126,8 +128,7 @@ fn missing_levels(cx: &JobContext<'_>, wanted: impl Fn(&Volume) -> bool) -> Vec<
     cx.view(|s| {
         let lasting = lasting_levels(cx, s, &mut memory);
         let mut missing = Vec::new();
-        // Metanodes that do not say the level of their groups (0) are of an earlier version.
-        let has = |p: &PartitionId| memory.leaders.get(p).map(|l| l.level).filter(|level| *level > 0);
+        let has = |p: &PartitionId| memory.leaders.get(p).map(|l| l.level);
         let highest = lasting.values().copied().max().unwrap_or(0);
         let may_rise = |v: &Volume| v.partitions.iter().filter_map(has).any(|level| level < highest);
         for volume in s.volumes().filter(|v| wanted(v) && may_rise(v)) {
@@ -143,8 +144,8 @@ fn missing_levels(cx: &JobContext<'_>, wanted: impl Fn(&Volume) -> bool) -> Vec<
 }
 
 pub(super) async fn raise(cx: &JobContext<'_>, (partition, level): (PartitionId, u32)) -> JobResult {
-    let order = NodeCall::Command(partition, Internal::SetLevel { level });
-    match cx.orders.order_leader(partition, &order).await {
+    let command = NodeCall::Command(partition, Internal::SetLevel { level });
+    match cx.commands.command_leader(partition, &command).await {
         Ok(_) => {
             tracing::info!(%partition, level, "feature level raised");
             Ok(())

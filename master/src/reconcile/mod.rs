@@ -4,6 +4,7 @@
 mod audit;
 mod backup;
 mod catalog;
+mod commands;
 mod context;
 mod create;
 mod digests;
@@ -21,7 +22,6 @@ mod level;
 mod lost;
 mod moves;
 mod objects;
-mod orders;
 mod ownership;
 mod point;
 mod ranges;
@@ -34,17 +34,18 @@ mod stalls;
 mod sweep;
 mod trash;
 mod upkeep;
+mod volume_markers;
 
 use crate::{
     core::{Core, Leading},
     memory::Memory,
 };
+use commands::NodeCommands;
 use context::JobContext;
-use fusefs_cluster_state::heal::HealFacts;
+use fusefs_cluster_state::{ClusterState, heal::HealFacts, level::FLOOR};
 use fusefs_jobs::{JobKind, JobRunner};
 use fusefs_types::{StoreId, VolumeId};
-use futures::future::join;
-use orders::NodeOrders;
+use futures::future::join3;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::futures::Notified,
@@ -71,7 +72,7 @@ fn jobs(core: &Core) -> JobRunner<'_> {
         .with(JobKind::new("levels"), move || level::LevelJob::new(cx))
         .with(JobKind::new("move-replicas"), move || heal::MovesJob { cx })
         .with(JobKind::new("balance-leaders"), move || leaders::LeadersJob { cx })
-        .with(JobKind::new("trash-settings"), move || trash::TrashSettingsJob { cx })
+        .with(JobKind::new("trash-settings"), move || trash::TrashSettingsJob::new(cx))
         .with(JobKind::costly("backup"), move || backup::BackupScheduler { cx })
         .with(JobKind::costly("check-backups"), move || audit::AuditJob::new(cx))
         .with(JobKind::costly("check-data"), move || file_data::FileDataJob::new(cx))
@@ -87,9 +88,21 @@ impl Core {
     pub async fn reconcile(self: Arc<Core>) {
         let running = jobs(&self).run(|| {
             let status = self.leadership();
-            (self.leading(&status).map(|_| status.term), self.next_round(self.kick.notified()))
+            let leading = self.leading(&status).filter(|_| self.view(ClusterState::level) >= FLOOR);
+            (leading.map(|_| status.term), self.next_round(self.kick.notified()))
         });
-        join(running, self.stores.follow_role()).await;
+        join3(running, self.stores.follow_role(), self.raise_to_floor()).await;
+    }
+
+    /// Calls do the same, but jobs must not wait for one.
+    async fn raise_to_floor(&self) {
+        while self.view(ClusterState::level) < FLOOR {
+            let kicked = self.kick.notified();
+            if let Some(leading) = self.leading(&self.leadership()) {
+                let _ = leading.reach_floor().await; // the next round tries again
+            }
+            self.next_round(kicked).await;
+        }
     }
 
     /// Runs each kind of background work once, one after the other (`examples/scale.rs`).
@@ -111,8 +124,8 @@ impl Core {
 
 /// What calls share with the jobs.
 impl Leading<'_> {
-    pub(crate) fn orders(&self) -> NodeOrders<'_> {
-        NodeOrders(*self)
+    pub(crate) fn commands(&self) -> NodeCommands<'_> {
+        NodeCommands(*self)
     }
 
     pub(crate) fn taken_over(&self, store: StoreId) -> Option<String> {

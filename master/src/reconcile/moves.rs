@@ -1,15 +1,12 @@
 //! Moves of replicas, step by step (PROTOCOL 71). The step follows from the masters' state and from the members
 //! that the leader of the partition's group names, so a new leading master goes on where the old one was.
 //!
-//! The order of things keeps two masters apart that both think they lead. First this one asks for the members. Then the
-//! other masters confirm that it leads, and that the move is still there. Then it sends its order, which names the
-//! place in the group's log that has those members: if they have changed since, the group's leader refuses it.
+//! The sequence keeps two masters apart that both think they lead. First this one queries the members. Then the other
+//! masters confirm that it leads, and that the move is still there. Then it sends its command, which names the position
+//! in the group's log that has those members: if they have changed since, the group's leader refuses it.
 
 use super::context::JobContext;
-use crate::{
-    healing::Progress,
-    memory::{LISTED_WITHIN_NS, Memory},
-};
+use crate::memory::{LISTED_WITHIN_NS, Memory, healing::Progress};
 use fusefs_cluster_state::{
     ClusterCommand, ClusterState,
     command::{AbandonMove, FinishMove},
@@ -33,7 +30,7 @@ const STANDSTILL_NS: u64 = 600_000_000_000;
 pub(super) async fn advance(cx: &JobContext<'_>, m: &Move) {
     let term = cx.term();
     for _ in 0..STEPS_MAX {
-        let Ok(now) = cx.orders.group_members(m.partition).await else {
+        let Ok(now) = cx.commands.group_members(m.partition).await else {
             return note_wait(cx, m);
         };
         let Some(members) = cx.view(|s| s.partition(m.partition).map(replicas_of)) else { return };
@@ -57,16 +54,16 @@ pub(super) async fn still_moves(cx: &JobContext<'_>, m: &Move, term: u64) -> boo
 /// Takes a step. True: the next one may follow at once.
 async fn take(cx: &JobContext<'_>, m: &Move, members: &[ReplicaId], now: &GroupMembers, step: Step) -> bool {
     if !matches!(step, Step::Abandon(_)) {
-        // This order may be late, too. So a move that is given up afterwards begins that anew.
+        // This command may be late, too. So a move that is given up afterwards begins that anew.
         cx.memory.lock().heal.dropping.remove(&m.partition);
     }
     let change = |change| NodeCall::ChangeMembers(m.partition, now.at, change);
     match step {
         Step::Join => join_replica(cx, m).await,
-        Step::Change(to) => cx.orders.order_leader(m.partition, &change(to)).await.is_ok(),
-        Step::HandOver(to) => {
+        Step::Change(to) => cx.commands.command_leader(m.partition, &change(to)).await.is_ok(),
+        Step::TransferLeader(to) => {
             *cx.memory.lock().heal.handed.entry(m.partition).or_default() += 1;
-            cx.orders.have_hand_over(m.partition, now.leader, to).await.is_ok()
+            cx.commands.request_transfer(m.partition, now.leader, to).await.is_ok()
         }
         Step::Finish => finish_move(cx, m).await,
         Step::Abandon(why) => {
@@ -79,7 +76,7 @@ async fn take(cx: &JobContext<'_>, m: &Move, members: &[ReplicaId], now: &GroupM
             if heal::settled(asked, members, now) {
                 abandon_move(cx, m, &why).await
             } else {
-                cx.orders.order_leader(m.partition, &change(MemberChange::Settle)).await.is_ok()
+                cx.commands.command_leader(m.partition, &change(MemberChange::Settle)).await.is_ok()
             }
         }
         Step::Wait(_) | Step::Foreign => false,
@@ -90,7 +87,7 @@ async fn join_replica(cx: &JobContext<'_>, m: &Move) -> bool {
     let found = cx.view(|s| {
         let p = s.partition(m.partition)?;
         let v = s.volume(p.volume)?;
-        // The group's label is that of its founders, who knew the first range only.
+        // The group's label is that of its initial members, which knew the first range only.
         let ranges: Vec<_> = p.ranges.first().copied().into_iter().collect();
         Some((s.members_now(p), v.id, v.hash_key, s.store_of(v.id, v.store)?, ranges))
     });
@@ -100,9 +97,9 @@ async fn join_replica(cx: &JobContext<'_>, m: &Move) -> bool {
     let credentials = cx.stores.credentials(&store).await.unwrap_or_default();
     let (partition, replica) = (m.partition, m.new);
     let spec = ReplicaSpec { partition, replica, volume, members, ranges, hash_key, store, credentials };
-    let answer = cx.orders.order(&addr, volume, NodeCall::JoinReplica(spec)).await;
+    let reply = cx.commands.send_to(&addr, volume, NodeCall::JoinReplica(spec)).await;
     let (mut memory, now) = (cx.memory.lock(), cx.clock.boot_ns());
-    let why = match answer {
+    let why = match reply {
         Ok(_) => {
             memory.heal.joined.insert(replica, now);
             return true;
@@ -196,7 +193,7 @@ fn note_step(cx: &JobContext<'_>, m: &Move, group: &GroupMembers, step: &Step) {
 }
 
 /// Compares the members of a partition's group with those that the masters know. They differ when the masters'
-/// state is older than the group, or after an order that came far too late.
+/// state is older than the group, or after a command that came far too late.
 pub(super) async fn compare_members(cx: &JobContext<'_>, partition: PartitionId) {
     let resting = || {
         cx.view(|s| {
@@ -205,7 +202,7 @@ pub(super) async fn compare_members(cx: &JobContext<'_>, partition: PartitionId)
         })
     };
     let Some(known) = resting() else { return };
-    let Ok(now) = cx.orders.group_members(partition).await else { return };
+    let Ok(now) = cx.commands.group_members(partition).await else { return };
     // A move that began or ended meanwhile explains a difference.
     if !now.settled || resting().as_ref() != Some(&known) {
         return;
@@ -256,13 +253,13 @@ fn given_up(s: &ClusterState, memory: &Memory, m: &Move, now: u64) -> Option<Str
     (stands >= STANDSTILL_NS).then(|| "nothing reaches it".to_owned())
 }
 
-/// A step for people.
+/// Describes a step for operators.
 fn words(step: &Step) -> String {
     match step {
         Step::Join => "its metanode is asked for a new replica".to_owned(),
         Step::Change(MemberChange::AddLearner(_)) => "it is being copied".to_owned(),
         Step::Change(_) => "its members are being changed".to_owned(),
-        Step::HandOver(_) => "its leadership is being transferred".to_owned(),
+        Step::TransferLeader(_) => "its leadership is being transferred".to_owned(),
         Step::Wait(why) => (*why).to_owned(),
         Step::Finish => "it is done".to_owned(),
         Step::Abandon(why) => format!("it is aborted: {why}"),

@@ -16,7 +16,7 @@ pub(super) async fn objects_of(
     partition: PartitionId,
     after: Option<ObjectId>,
 ) -> Result<Vec<ObjectId>, String> {
-    match cx.orders.order_leader(partition, &NodeCall::ListObjects(partition, after, PAGE)).await {
+    match cx.commands.command_leader(partition, &NodeCall::ListObjects(partition, after, PAGE)).await {
         Ok(NodeReply::Objects(objects)) => Ok(objects),
         Ok(_) => Err(format!("partition {partition} answers something else than was asked")),
         Err(r) => Err(format!("partition {partition} cannot be asked for its objects: {}", r.error)),
@@ -30,7 +30,7 @@ pub(super) async fn lives_of(
     after: Option<ObjectId>,
     limit: u32,
 ) -> Result<Vec<ObjectLife>, String> {
-    match cx.orders.order_leader(partition, &NodeCall::ObjectLives(partition, after, limit)).await {
+    match cx.commands.command_leader(partition, &NodeCall::ObjectLives(partition, after, limit)).await {
         Ok(NodeReply::Lives(objects)) => Ok(objects),
         Ok(_) => Err(format!("partition {partition} answers something else than was asked")),
         Err(r) => Err(format!("partition {partition} cannot be asked for its objects: {}", r.error)),

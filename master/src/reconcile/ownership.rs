@@ -1,10 +1,12 @@
-//! Tells a restore that this cluster still runs, and notices a takeover while no volume changes (PROTOCOL 90).
+//! Tells a restore that this cluster still runs, and notices a takeover while no volume changes (PROTOCOL 90). The
+//! same job tends the volumes' markers.
 
 use super::{
     catalog::{check_marker, failed, taken_over},
     context::JobContext,
+    volume_markers,
 };
-use crate::owner_note::{KEY, OwnerNote};
+use crate::stores::owner_note::{KEY, OwnerNote};
 use async_trait::async_trait;
 use fusefs_cluster_state::{ClusterState, record::Volume};
 use fusefs_data_path::object::PutMode;
@@ -13,7 +15,7 @@ use fusefs_types::{
     StoreId,
     cluster::{StoreRecord, VolumeState},
 };
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use std::collections::BTreeMap;
 
 /// Less than the five minutes after which a restore takes a cluster for lost. It costs 823 requests a day. These
@@ -50,7 +52,8 @@ impl BackgroundJob for OwnershipJob<'_> {
             let done = attempts.run(&format!("store {}", store.name), renew(&cx, store.clone(), names.clone())).await;
             done.map(|()| (store.id, names))
         });
-        for (id, names) in join_all(renewals).await.into_iter().flatten() {
+        let (renewed, ()) = join(join_all(renewals), volume_markers::tend(&cx, attempts)).await;
+        for (id, names) in renewed.into_iter().flatten() {
             self.written.remove(&id);
             self.written.extend(names.map(|names| (id, (now, names))));
         }
@@ -72,7 +75,7 @@ async fn renew(cx: &JobContext<'_>, record: StoreRecord, unsaved: Option<Vec<Str
             if let Ok(raw) = cx.stores.open_whole(record.with_coding(&Default::default())).await {
                 check_marker(cx, &raw).await?;
             }
-            return Err(refusal.message.into());
+            return Err(refusal.into());
         }
     };
     check_marker(cx, &store).await?;

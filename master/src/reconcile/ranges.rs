@@ -28,7 +28,7 @@ impl RangesJob<'_> {
     /// Brings a committed grant to its partition.
     async fn deliver(&self, partition: PartitionId, grant: Grant) -> JobResult {
         self.cx
-            .orders
+            .commands
             .command(partition, Internal::GrantRange { range: grant.range, generation: grant.generation })
             .await?;
         self.cx.commit(ClusterCommand::RangeDelivered((partition, grant))).await?;

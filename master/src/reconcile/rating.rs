@@ -3,10 +3,7 @@
 use super::context::JobContext;
 use crate::memory::LeaderReport;
 use async_trait::async_trait;
-use fusefs_cluster_state::{
-    growth::{PartitionLoad, RoomFacts},
-    level,
-};
+use fusefs_cluster_state::growth::{PartitionLoad, RoomFacts};
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
 
 /// Least time between two ratings. Heartbeats bring news once a second.
@@ -28,7 +25,7 @@ impl BackgroundJob for RatingJob<'_> {
 }
 
 pub(super) fn rate(cx: &JobContext<'_>) {
-    if cx.view(|s| s.level()) < level::GROWTH || cx.still_listening() {
+    if cx.still_listening() {
         return;
     }
     let (mut memory, now) = (cx.memory.lock(), cx.clock.boot_ns());

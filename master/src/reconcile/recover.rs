@@ -1,11 +1,11 @@
-//! A partition that has lost most of its replicas for good goes on with one of them. An operator has ordered it. The
-//! masters' log has the order as a move, so that the next leading master goes on with it.
+//! A partition that has lost most of its replicas for good continues with one of them, at an operator's request. The
+//! masters' log has the request as a move, so that the next leading master continues it.
 
 use super::{
     context::JobContext,
     moves::{GIVE_UP_NS, abandon_move, finish_move, still_moves},
 };
-use crate::healing::Progress;
+use crate::memory::healing::Progress;
 use fusefs_cluster_state::{
     ClusterCommand,
     command::StartMove,
@@ -20,21 +20,21 @@ use fusefs_types::{
 const LED: &str = "its group has a leader again; the metanode of the chosen replica does not answer";
 const ELECTION: &str = "its metanode waits for the end of an election";
 
-/// Whether the metanode may have executed the order, or may still do it.
+/// Whether the metanode may have executed the command, or may still do it.
 fn is_open(e: FsError) -> bool {
     matches!(e, FsError::Unavailable | FsError::TimedOut | FsError::Overloaded | FsError::Unauthenticated)
 }
 
-/// Orders the replica to go on alone, and logs that it does. The order names the end of its log: if the others come
-/// back and the group goes on, an order that is late is refused.
+/// Commands the replica to continue alone, and logs that it does. The command names the end of the replica's log: if
+/// the others come back and the group continues, a late command is refused.
 pub(super) async fn advance_recovery(cx: &JobContext<'_>, m: &Move) {
     let term = cx.term();
-    let led = cx.orders.group_members(m.partition).await.ok().filter(heal::is_led);
+    let led = cx.commands.group_members(m.partition).await.ok().filter(heal::is_led);
     if !still_moves(cx, m, term).await {
         return;
     }
     if led.as_ref().is_some_and(|now| now.leader == m.new) {
-        finish_move(cx, m).await; // the answer to an earlier order was lost
+        finish_move(cx, m).await; // the reply to an earlier command was lost
         return;
     }
     let found = cx.view(|s| Some((s.partition(m.partition)?.volume, s.node(m.to)?.addr.clone())));
@@ -45,8 +45,8 @@ pub(super) async fn advance_recovery(cx: &JobContext<'_>, m: &Move) {
         Some(_) => LogEnd::default(),
         None => cx.memory.lock().report_of(m.to, m.old).map(|r| r.log).unwrap_or_default(),
     };
-    let answer = cx.orders.order(&addr, volume, NodeCall::RecoverReplica(m.partition, m.old, m.new, end)).await;
-    let step = match (answer, led) {
+    let reply = cx.commands.send_to(&addr, volume, NodeCall::RecoverReplica(m.partition, m.old, m.new, end)).await;
+    let step = match (reply, led) {
         (Ok(_), _) => {
             finish_move(cx, m).await;
             return;

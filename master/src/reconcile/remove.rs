@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use fusefs_cluster_state::{ClusterCommand, record::Volume};
 use fusefs_data_path::{ObjectStore, object::Kept};
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult, Setback};
-use fusefs_types::{Hlc, ObjectId, PartitionId, VolumeId, cluster::VolumeState};
+use fusefs_types::{Failure, Hlc, ObjectId, PartitionId, VolumeId, cluster::VolumeState};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Objects that could not be deleted are tried again after this.
@@ -84,12 +84,12 @@ impl DeletionJob<'_> {
         // A volume that was never ready has no objects, and perhaps not even partitions that could be asked.
         if v.served {
             let store = self.cx.view(|s| s.store_of(v.id, v.store)).ok_or("its store is unknown")?;
-            let store = self.cx.stores.open(&store).await.map_err(|r| r.message)?;
+            let store = self.cx.stores.open(&store).await?;
             let mut kept = Vec::new();
             self.cx.memory.lock().removed.remove(&v.id); // each try begins with the first object
             for (position, p) in v.partitions.iter().enumerate() {
                 let floor = self.cx.view(|s| s.needs(v.id, position).floor);
-                self.delete_objects(v.id, (*p, floor), &store, &mut kept).await?;
+                self.delete_objects(v, (*p, floor), &store, &mut kept).await?;
             }
             if let Some((key, error)) = kept.first() {
                 let until = self.cx.clock.boot_ns().saturating_add(LOCKED_NS);
@@ -108,11 +108,11 @@ impl DeletionJob<'_> {
     /// `kept` gets some of the others.
     async fn delete_objects(
         &self,
-        volume: VolumeId,
+        volume: &Volume,
         (partition, floor): (PartitionId, Hlc),
         store: &Arc<dyn ObjectStore>,
         kept: &mut Vec<Kept>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Failure> {
         let mut after = None;
         loop {
             let (page, keys): (Vec<ObjectId>, Vec<String>) = if floor == Hlc(0) {
@@ -123,9 +123,9 @@ impl DeletionJob<'_> {
                 (lives.iter().map(|o| o.id).collect(), own.collect())
             };
             let stay = if keys.is_empty() { Ok(Vec::new()) } else { store.delete_each(&keys).await };
-            let stay = stay.map_err(|e| format!("deleting objects: {e}"))?;
+            let stay = stay.map_err(|e| e.of(volume.store).within("deleting objects"))?;
             let gone = page.len().saturating_sub(stay.len()) as u64;
-            *self.cx.memory.lock().removed.entry(volume).or_default() += gone;
+            *self.cx.memory.lock().removed.entry(volume.id).or_default() += gone;
             kept.extend(stay);
             kept.truncate(KEPT_MAX);
             if page.len() < PAGE as usize {

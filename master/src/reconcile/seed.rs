@@ -7,6 +7,7 @@ use fusefs_cluster_state::{
     record::Volume,
 };
 use fusefs_types::{
+    Cause, Failure,
     backup::{ImageStore, Rebirth, ReplicaSeed},
     cluster::StoreCredentials,
 };
@@ -33,10 +34,9 @@ pub(super) fn seeds(
 }
 
 /// Notes an image that cannot be loaded. The text offers the point before, unless this one is not at fault.
-pub(super) fn cannot_load(cx: &JobContext<'_>, v: &Volume, why: &str) -> String {
+pub(super) fn cannot_load(cx: &JobContext<'_>, v: &Volume, why: &Failure) -> String {
     let offer = cx.view(|s| {
-        // Metanodes report the cause only as text.
-        if why.contains("No space left on device") {
+        if why.cause == Some(Cause::DiskFull) {
             return Some("; enlarge the metanodes' disks, which must hold twice the volume's inline data".into());
         }
         let (family, branch) = s.branch_of(v.id)?;

@@ -1,6 +1,6 @@
-//! Tells partitions that sessions have ended.
+//! Notifies partitions that sessions have ended.
 
-use super::{context::JobContext, orders::refused};
+use super::{commands::refused, context::JobContext};
 use async_trait::async_trait;
 use fusefs_cluster_state::{ClusterCommand, command::SessionEnded, record::Session};
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
@@ -61,7 +61,7 @@ impl SessionEndJob<'_> {
         let partitions: Vec<PartitionId> = told.into_iter().flatten().collect();
         if !partitions.is_empty() {
             let at_ns = self.cx.now_ns();
-            // If the commit fails, the next round tells them again, which is idempotent.
+            // If the commit fails, the next round notifies them again, which is idempotent.
             let _ =
                 self.cx.commit(ClusterCommand::SessionEnded(SessionEnded { session: s.id, partitions, at_ns })).await;
         }
@@ -70,7 +70,7 @@ impl SessionEndJob<'_> {
 
 /// Has a partition commit a command about a session. One that has forgotten the session knew already.
 pub(super) async fn tell_of_session(cx: &JobContext<'_>, partition: PartitionId, command: Internal) -> JobResult {
-    match cx.orders.order_leader(partition, &NodeCall::Command(partition, command)).await {
+    match cx.commands.command_leader(partition, &NodeCall::Command(partition, command)).await {
         Err(r) if !matches!(r.error, FsError::Stale | FsError::NotAttached) => Err(refused(partition, r.error)),
         _ => Ok(()),
     }

@@ -5,6 +5,7 @@ use super::context::JobContext;
 use async_trait::async_trait;
 use fusefs_data_path::object::read_marker;
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
+use fusefs_types::{Failure, StoreFault};
 use futures::future::join_all;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, timeout};
@@ -43,12 +44,12 @@ impl<'a> StalledStoresJob<'a> {
     /// Returns the name if the store is stalled. Other jobs report its errors.
     async fn check(&self, name: String, attempts: &Attempts) -> Option<String> {
         let record = self.cx.view(|s| s.store_by_name(&name).cloned())?;
+        let id = record.id;
         let work = async {
             let Ok(store) = self.cx.stores.open_whole(record).await else { return Ok(()) };
             let response = timeout(PATIENCE, read_marker(&*store.objects)).await;
-            response
-                .map(drop)
-                .map_err(|_| format!("no response within {PATIENCE:?}; backups and deletions wait").into())
+            let text = format!("no response within {PATIENCE:?}; backups and deletions wait");
+            response.map(drop).map_err(|_| Failure::of_store(id, StoreFault::TimedOut, text).into())
         };
         attempts.run(&format!("store {name}"), work).await.is_err().then_some(name)
     }

@@ -13,7 +13,7 @@ use fusefs_cluster_state::{
 };
 use fusefs_data_path::ObjectStore;
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
-use fusefs_types::{Incarnation, ObjectId, PartitionId, SessionId, VolumeId};
+use fusefs_types::{Failure, Incarnation, ObjectId, PartitionId, SessionId, VolumeId};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -82,7 +82,7 @@ impl SweepJob<'_> {
 }
 
 /// Runs the sweeps of a deleted volume without waiting: they end with its partitions.
-pub(super) async fn sweep_now(cx: &JobContext<'_>, volume: VolumeId) -> Result<(), String> {
+pub(super) async fn sweep_now(cx: &JobContext<'_>, volume: VolumeId) -> Result<(), Failure> {
     for due in cx.view(|s| s.sweeps().filter(|x| x.volume == volume).cloned().collect::<Vec<_>>()) {
         sweep(cx, &due).await?;
     }
@@ -90,10 +90,10 @@ pub(super) async fn sweep_now(cx: &JobContext<'_>, volume: VolumeId) -> Result<(
 }
 
 /// Deletes the unreferenced objects of a session. Returns their number, or why it could not finish.
-async fn sweep(cx: &JobContext<'_>, sweep: &Sweep) -> Result<usize, String> {
+async fn sweep(cx: &JobContext<'_>, sweep: &Sweep) -> Result<usize, Failure> {
     let store = cx.view(|s| s.store_of(sweep.volume, sweep.store)).ok_or("its store is unknown")?;
-    let store = cx.stores.open(&store).await.map_err(|r| r.message)?;
-    let found = list_session(&store, sweep.session).await?;
+    let store = cx.stores.open(&store).await?;
+    let found = list_session(&store, sweep.session).await.map_err(|e| e.of(sweep.store).within("listing objects"))?;
     if found.is_empty() {
         return Ok(0);
     }
@@ -110,9 +110,9 @@ async fn sweep(cx: &JobContext<'_>, sweep: &Sweep) -> Result<usize, String> {
     let keys: Vec<String> = found.iter().filter(|id| !referenced.contains(*id)).map(ObjectId::key).collect();
     let mut locked = 0;
     for page in keys.chunks(PAGE as usize) {
-        let kept = store.delete_each(page).await.map_err(|e| format!("deleting objects: {e}"))?;
+        let kept = store.delete_each(page).await.map_err(|e| e.of(sweep.store).within("deleting objects"))?;
         if let Some((key, error)) = kept.iter().find(|(_, e)| e.is_transient()) {
-            return Err(format!("deleting {key}: {error}"));
+            return Err(error.of(sweep.store).within(format!("deleting {key}")));
         }
         if let Some((key, error)) = kept.first() {
             // The second round tries again. Then they stay until the operator who locked them deletes them.
@@ -130,7 +130,7 @@ pub(super) async fn add_referenced(
     partition: PartitionId,
     session: SessionId,
     into: &mut BTreeSet<ObjectId>,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     let last_before = ObjectId {
         session: SessionId(session.0.saturating_sub(1)),
         incarnation: Incarnation(u32::MAX),
@@ -150,7 +150,10 @@ pub(super) async fn add_referenced(
 }
 
 /// All objects of a session that the store has: 256 short listings, because keys are spread over prefixes.
-pub(super) async fn list_session(store: &Arc<dyn ObjectStore>, session: SessionId) -> Result<Vec<ObjectId>, String> {
+pub(super) async fn list_session(
+    store: &Arc<dyn ObjectStore>,
+    session: SessionId,
+) -> Result<Vec<ObjectId>, fusefs_data_path::StoreError> {
     let pages: Vec<Vec<ObjectId>> = stream::iter(0u16..256)
         .map(|shard| list_shard(store.clone(), format!("{shard:02x}/{session}.")))
         .buffer_unordered(PARALLEL)
@@ -159,12 +162,14 @@ pub(super) async fn list_session(store: &Arc<dyn ObjectStore>, session: SessionI
     Ok(pages.into_iter().flatten().collect())
 }
 
-async fn list_shard(store: Arc<dyn ObjectStore>, prefix: String) -> Result<Vec<ObjectId>, String> {
+async fn list_shard(
+    store: Arc<dyn ObjectStore>,
+    prefix: String,
+) -> Result<Vec<ObjectId>, fusefs_data_path::StoreError> {
     let mut found = Vec::new();
     let mut after: Option<String> = None;
     loop {
-        let page =
-            store.list(&prefix, after.as_deref(), PAGE as usize).await.map_err(|e| format!("listing objects: {e}"))?;
+        let page = store.list(&prefix, after.as_deref(), PAGE as usize).await?;
         found.extend(page.iter().filter_map(|(key, _)| ObjectId::parse(key)));
         if page.len() < PAGE as usize {
             return Ok(found);

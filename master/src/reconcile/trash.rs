@@ -1,33 +1,29 @@
 //! The trash (`docs/design/metadata.md`): partitions are told for how long they keep what is removed, and to keep
-//! less when their volume is nearly full.
+//! less when writes need the room.
 
 use super::context::JobContext;
 use crate::memory::Memory;
 use async_trait::async_trait;
 use fusefs_cluster_state::record::Volume;
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult};
-use fusefs_types::{
-    PartitionId, VolumeId,
-    cluster::VolumeState,
-    trash::{TRASH_LEVEL, kept_seconds},
-    txn::Internal,
-};
-
-/// Part of a volume's capacity in percent that its files and the trash may take together.
-const FULL: u128 = 95;
+use fusefs_types::{PartitionId, VolumeId, cluster::VolumeState, trash::kept_seconds, txn::Internal};
+use std::collections::BTreeMap;
 
 /// See the module.
 pub(super) struct TrashSettingsJob<'a> {
-    pub cx: JobContext<'a>,
+    cx: JobContext<'a>,
+    /// The bytes that files and trash of a volume may take together. That is its capacity, or more if it was beyond its
+    /// capacity before the removals: only a later write costs the trash anything.
+    allowed: BTreeMap<VolumeId, u64>,
 }
 
 #[async_trait]
 impl BackgroundJob for TrashSettingsJob<'_> {
     async fn step(&mut self, attempts: &Attempts) -> JobResult {
-        for (partition, seconds, generation) in untold(&self.cx, all_know) {
+        for (partition, seconds, generation) in untold(&self.cx, is_reported) {
             let keep = Internal::SetTrash { keep_ms: seconds.saturating_mul(1000), generation };
             if attempts
-                .run(&format!("retention of partition {partition}"), self.cx.orders.command(partition, keep))
+                .run(&format!("retention of partition {partition}"), self.cx.commands.command(partition, keep))
                 .await
                 .is_ok()
             {
@@ -35,19 +31,32 @@ impl BackgroundJob for TrashSettingsJob<'_> {
             }
         }
         for (partition, bytes) in self.overfull() {
-            let shrink = self.cx.orders.command(partition, Internal::ShrinkTrash { names: u64::MAX, bytes });
+            let shrink = self.cx.commands.command(partition, Internal::ShrinkTrash { names: u64::MAX, bytes });
             attempts.tend(format!("size of partition {partition}"), shrink).await;
         }
         Ok(())
     }
 }
 
-impl TrashSettingsJob<'_> {
-    /// Partitions of volumes that are nearly full, and how many bytes their trash may keep.
-    fn overfull(&self) -> Vec<(PartitionId, u64)> {
-        let memory = self.cx.memory.lock();
-        self.cx
-            .view(|s| s.volumes().filter(|v| v.state == VolumeState::Ready).flat_map(|v| shares(v, &memory)).collect())
+impl<'a> TrashSettingsJob<'a> {
+    pub(super) fn new(cx: JobContext<'a>) -> Self {
+        Self { cx, allowed: BTreeMap::new() }
+    }
+
+    /// Partitions of volumes whose writes need room, and how many bytes their trash may keep.
+    fn overfull(&mut self) -> Vec<(PartitionId, u64)> {
+        let (memory, before, mut all) = (self.cx.memory.lock(), std::mem::take(&mut self.allowed), Vec::new());
+        self.cx.view(|s| {
+            for v in s.volumes().filter(|v| v.state == VolumeState::Ready && v.capacity > 0 && is_reported(v, &memory))
+            {
+                let usage = memory.usage(&v.partitions);
+                let earlier = before.get(&v.id).filter(|_| usage.trash_bytes > 0);
+                let allowed = earlier.map_or(usage.bytes, |earlier| usage.bytes.min(*earlier)).max(v.capacity);
+                self.allowed.insert(v.id, allowed);
+                all.extend(shares(v, &memory, allowed));
+            }
+        });
+        all
     }
 }
 
@@ -70,18 +79,16 @@ fn untold(cx: &JobContext<'_>, wanted: impl Fn(&Volume, &Memory) -> bool) -> Vec
     })
 }
 
-/// Whether all partitions of a volume know the trash. One that does not would refuse the steps of transactions that put
-/// names there, and removals would wait until it is upgraded.
-fn all_know(v: &Volume, memory: &Memory) -> bool {
-    v.partitions.iter().all(|p| memory.leaders.get(p).is_some_and(|l| l.level >= TRASH_LEVEL))
+fn is_reported(v: &Volume, memory: &Memory) -> bool {
+    v.partitions.iter().all(|p| memory.leaders.contains_key(p))
 }
 
 /// Each partition's part of what the trash of a volume may keep; nothing if there is room.
-fn shares(v: &Volume, memory: &Memory) -> Vec<(PartitionId, u64)> {
+fn shares(v: &Volume, memory: &Memory, allowed: u64) -> Vec<(PartitionId, u64)> {
     let sum = memory.usage(&v.partitions);
-    let room = (u128::from(v.capacity) * FULL / 100).saturating_sub(u128::from(sum.space()));
+    let room = u128::from(allowed.saturating_sub(sum.space()));
     let trash = u128::from(sum.trash_bytes);
-    if v.capacity == 0 || trash <= room {
+    if trash <= room {
         return Vec::new();
     }
     let bytes = |p: &PartitionId| memory.leaders.get(p).map(|l| l.usage.trash_bytes).filter(|bytes| *bytes > 0);

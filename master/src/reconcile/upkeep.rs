@@ -31,7 +31,7 @@ impl BackgroundJob for UpkeepJob<'_> {
             memory.nodes.retain(|id, _| s.node(*id).is_some());
             memory.shown.retain(|id, _| s.node(*id).is_some());
             memory.builds.prune(s);
-            memory.without_limits.retain(|id| s.node(*id).is_some());
+            memory.at_old_address.retain(|id| s.session(*id).is_some());
             memory.heal.foreign.retain(|id, _| s.partition(*id).is_some());
             memory.follow_only(|partition, replica| s.knows_replica(partition, replica));
         });

@@ -82,7 +82,6 @@ const TABLE: &[(&str, &str)] = &[
     ("list_backups", "ao"),
     ("set_backup", "a"),
     ("clone_volume", "a"),
-    ("restore", "a"),
     ("permit_deletion", ""),
     ("set_partitions", "a"),
     ("points", "a"),
@@ -90,10 +89,11 @@ const TABLE: &[(&str, &str)] = &[
     ("report_blockers", ""),
     ("vouch", "avnm"),
     ("may_return", "avm"),
+    ("confirm_dead", "avm"),
     ("check_store", ""),
 ];
 
-async fn cluster() -> Rig {
+pub async fn cluster() -> Rig {
     let token = ClusterToken::new(b"a-token-of-this-cluster").unwrap();
     let rig = Rig::start(&["a"], quick_settings(), Some(token)).await;
     rig.until("the newest level", |r| r.view(ClusterState::level) == LEVEL).await;
@@ -102,7 +102,7 @@ async fn cluster() -> Rig {
     rig
 }
 
-fn access(role: AccessRole) -> AccessSpec {
+pub fn access(role: AccessRole) -> AccessSpec {
     let (volume, node) = match role {
         AccessRole::Volume => ("vol", ""),
         AccessRole::Node => ("", "node-a"),
@@ -112,15 +112,15 @@ fn access(role: AccessRole) -> AccessSpec {
     AccessSpec { role, note, volume, read_only: false, node, life_s: 3600 }
 }
 
-async fn token(rig: &Rig, spec: AccessSpec) -> Bytes {
+pub async fn token(rig: &Rig, spec: AccessSpec) -> Bytes {
     match rig.ok(MasterCall::CreateToken(spec)).await {
         MasterReply::Token(token) => token,
         other => panic!("{other:?}"),
     }
 }
 
-async fn ask(rig: &Rig, credential: &Bytes, call: MasterCall) -> Result<MasterReply, FsError> {
-    let envelope = Envelope { credential: credential.clone(), ..Envelope::default() };
+pub async fn ask(rig: &Rig, credential: &Bytes, call: MasterCall) -> Result<MasterReply, FsError> {
+    let envelope = Envelope { credential: credential.clone(), ..envelope(None) };
     rig.core.call(envelope, call, 0).await.map_err(|r| r.error)
 }
 
@@ -141,7 +141,7 @@ async fn every_call_is_allowed_exactly_where_the_table_says() {
             'm' => mount,
             _ => rig.token.as_ref().unwrap().credential(),
         };
-        let mut envelope = Envelope { credential, ..Envelope::default() };
+        let mut envelope = Envelope { credential, ..envelope(None) };
         if holder == 's' {
             (envelope.session, envelope.volume, envelope.token) = (mine.session, mine.volume.id, mine.token);
         }
@@ -150,7 +150,11 @@ async fn every_call_is_allowed_exactly_where_the_table_says() {
         for mut call in calls {
             match &mut call {
                 MasterCall::AddMounter(node) => *node = "node-a".into(),
-                MasterCall::OpenSession(r) | MasterCall::MayReturn(r) if holder == 'm' => r.token.attach = generation,
+                MasterCall::OpenSession(r) | MasterCall::MayReturn(r) | MasterCall::ConfirmDead(r, _)
+                    if holder == 'm' =>
+                {
+                    r.token.attach = generation
+                }
                 MasterCall::Vouch(_, attach) => *attach = generation,
                 _ => {}
             }
@@ -158,9 +162,9 @@ async fn every_call_is_allowed_exactly_where_the_table_says() {
             let (_, holders) = TABLE.iter().find(|(call, _)| *call == name).unwrap_or_else(|| panic!("{name}"));
             // No master checks proofs here.
             let wanted = holders.contains(holder) || (holder == 'c' && name != "prove_node");
-            let answer = rig.core.call(envelope.clone(), call, 0).await;
-            let refused = answer.as_ref().is_err_and(|r| r.error == FsError::Unauthenticated);
-            assert_eq!(!refused, wanted, "{holder} {name}: {answer:?}");
+            let reply = rig.core.call(envelope.clone(), call, 0).await;
+            let refused = reply.as_ref().is_err_and(|r| r.error == FsError::Unauthenticated);
+            assert_eq!(!refused, wanted, "{holder} {name}: {reply:?}");
         }
     }
 }
@@ -201,7 +205,7 @@ async fn an_access_token_ends_when_it_is_revoked_or_its_time_is_over() {
     assert_eq!(announced.map(|f| f.who.as_str()).collect::<Vec<_>>(), ["1 access token(s)"], "{:?}", info.faults);
 
     rig.core.tokens().learn(vec![ClusterToken::new(b"and-the-one-after-that").unwrap()]);
-    let envelope = Envelope { credential: kept, ..Envelope::default() };
+    let envelope = Envelope { credential: kept, ..envelope(None) };
     let refusal = rig.core.call(envelope, MasterCall::Info, 0).await.unwrap_err();
     assert!(refusal.message.contains("expired with a rotation"), "{}", refusal.message);
 }
@@ -215,8 +219,8 @@ async fn the_user_of_a_volume_mounts_that_volume_and_no_other() {
     let reader = token(&rig, AccessSpec { read_only: true, ..access(AccessRole::Volume) }).await;
     let open = async |credential: &Bytes, volume: &str, mount, read_only| {
         let request = SessionRequest { read_only, ..session_request(volume, mount) };
-        let answer = ask(&rig, credential, MasterCall::OpenSession(request)).await;
-        answer.map(|reply| match reply {
+        let response = ask(&rig, credential, MasterCall::OpenSession(request)).await;
+        response.map(|reply| match reply {
             MasterReply::Session(grant) => SessionLimits::in_secret(&grant.secret).read_only,
             other => panic!("{other:?}"),
         })
@@ -238,7 +242,7 @@ async fn the_user_of_a_volume_mounts_that_volume_and_no_other() {
     assert_eq!(open(&writer, "vol", 14, false).await, Err(FsError::Fenced));
 }
 
-/// Knows one proof, and counts the questions.
+/// Knows one proof, and counts the requests.
 #[derive(Default)]
 struct OneProof(AtomicUsize);
 
@@ -246,7 +250,8 @@ struct OneProof(AtomicUsize);
 impl NodeProofs for OneProof {
     async fn node_of(&self, proof: &str) -> Result<String, MasterRefusal> {
         self.0.fetch_add(1, Ordering::Relaxed);
-        let refusal = || MasterRefusal { error: FsError::Unauthenticated, message: "no".into(), leader: None };
+        let refusal =
+            || MasterRefusal { error: FsError::Unauthenticated, message: "no".into(), leader: None, cause: None };
         (proof == "proof-of-node-a").then(|| "node-a".to_owned()).ok_or_else(refusal)
     }
 }
@@ -296,14 +301,14 @@ async fn a_node_gets_a_token_for_its_proof_and_sees_only_what_is_published_there
 }
 
 #[tokio::test(start_paused = true)]
-async fn strangers_do_not_have_the_api_server_asked_all_the_time() {
+async fn unauthenticated_callers_do_not_have_the_api_server_asked_all_the_time() {
     let rig = cluster().await;
     let proofs = Arc::<OneProof>::default();
     rig.core.prove_nodes_by(proofs.clone());
     let prove = async |from: &str, proof: &str| {
         let call = MasterCall::ProveNode(proof.into());
-        let answer = rig.core.call_from(Some(from.parse().unwrap()), Envelope::default(), call, 0).await;
-        answer.map(drop).map_err(|r| r.error)
+        let reply = rig.core.call_from(Some(from.parse().unwrap()), Envelope::default(), call, 0).await;
+        reply.map(drop).map_err(|r| r.error)
     };
     for n in 0..100 {
         assert!(prove("10.0.0.1:1000", &format!("guess {n}")).await.is_err());
@@ -321,7 +326,7 @@ async fn an_expiry_is_announced_two_weeks_ahead() {
     let rig = cluster().await;
     let announced = async || {
         let MasterReply::Info(info) = rig.ok(MasterCall::Info).await else { panic!("no info") };
-        assert_eq!(info.problems, [""; 0], "scripts wait for a cluster without problems");
+        assert_eq!(info.problem_lines(), [""; 0], "scripts wait for a cluster without problems");
         let notices = info.faults.iter().filter(|f| f.who == "token jane").count();
         (notices, rig.core.metrics().contains("fusefs_problems{key=\"credential\"} 1"))
     };

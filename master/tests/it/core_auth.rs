@@ -1,16 +1,14 @@
-//! A stranger gets nothing, credentials least of all.
+//! An unauthenticated client gets nothing, credentials least of all.
 
 use crate::fake::*;
 use bytes::Bytes;
 use fusefs_cluster_state::LEVEL;
 use fusefs_types::{
     FsError, PartitionId, SessionId, Token, VolumeId,
-    auth::{AccessRole, ClusterToken, SECRET_BYTES, SessionLimits},
+    auth::{AccessRole, ClusterToken, SessionLimits},
     cluster::*,
     ops::Envelope,
 };
-use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
 
 pub fn every_call(volume: VolumeId, session: SessionId) -> Vec<MasterCall> {
     let t = Token::default();
@@ -21,7 +19,7 @@ pub fn every_call(volume: VolumeId, session: SessionId) -> Vec<MasterCall> {
             host: String::new(),
             capacity: 0,
             memory: 0,
-            feature_level: 1,
+            feature_level: fusefs_types::ops::FLOOR_LEVEL,
         }),
         MasterCall::Heartbeat(Heartbeat {
             node: fusefs_types::NodeId(1),
@@ -32,8 +30,9 @@ pub fn every_call(volume: VolumeId, session: SessionId) -> Vec<MasterCall> {
             faults: vec![],
             sessions: vec![],
             addresses: 1,
-            orders: 0,
+            orders: 3,
             zone: String::new(),
+            suspended: 0,
         }),
         MasterCall::Info,
         MasterCall::AddStore(memory_store("evil")),
@@ -68,7 +67,7 @@ pub fn every_call(volume: VolumeId, session: SessionId) -> Vec<MasterCall> {
         MasterCall::RemoveNode("a:7401".into()),
         MasterCall::ListPartitions(volume),
         MasterCall::MoveReplica(PartitionId(1), String::new(), String::new()),
-        MasterCall::HandOver(PartitionId(1), String::new()),
+        MasterCall::TransferLeader(PartitionId(1), String::new()),
         MasterCall::SetReplicas("vol".into(), 1),
         MasterCall::ListMasters,
         MasterCall::ChangeMasters("evil:1".into(), String::new()),
@@ -93,19 +92,13 @@ pub fn every_call(volume: VolumeId, session: SessionId) -> Vec<MasterCall> {
         MasterCall::ListBackups,
         MasterCall::SetBackup("vol".into(), Some(0), None),
         MasterCall::CloneVolume(spec("evil")),
-        MasterCall::Restore(fusefs_types::backup::RestoreOrder {
-            store: memory_store("evil"),
-            dry_run: false,
-            force: true,
-            skip_damaged: true,
-            points: vec![],
-        }),
         MasterCall::Points(fusefs_types::cluster::point_call::PointCall::Purge("vol".into())),
         MasterCall::PermitDeletion(PartitionId(1)),
         MasterCall::SetEvictAfter("vol".into(), 60),
-        MasterCall::ReportBlockers(vec![]),
+        MasterCall::ReportBlockers(Default::default()),
         MasterCall::Vouch(fusefs_types::MountId(1), 0),
         MasterCall::MayReturn(session_request("vol", 66)),
+        MasterCall::ConfirmDead(session_request("vol", 66), 0),
         MasterCall::CheckStore(memory_store("st"), fusefs_types::cluster::CheckDepth::Load),
         MasterCall::Overview,
         MasterCall::GetMap(volume),
@@ -115,7 +108,7 @@ pub fn every_call(volume: VolumeId, session: SessionId) -> Vec<MasterCall> {
 }
 
 #[test]
-fn strangers_try_every_call() {
+fn unauthenticated_callers_try_every_call() {
     let mut tried: Vec<&str> = every_call(VolumeId(1), SessionId(1)).iter().map(MasterCall::name).collect();
     let mut all = MasterCall::NAMES.to_vec();
     tried.sort_unstable();
@@ -125,7 +118,7 @@ fn strangers_try_every_call() {
 
 /// Checks: PROTOCOL 50; SEMANTICS authentication, ended-sessions.
 #[tokio::test(start_paused = true)]
-async fn strangers_get_nothing_and_sessions_only_their_own() {
+async fn unauthenticated_callers_get_nothing_and_sessions_only_their_own() {
     let token = ClusterToken::new(b"a-token-of-this-cluster").unwrap();
     let rig = Rig::start(&["a"], quick_settings(), Some(token.clone())).await;
     rig.store("st").await;
@@ -134,9 +127,9 @@ async fn strangers_get_nothing_and_sessions_only_their_own() {
     let digest = rig.view(|s| s.digest());
     let wrong = [
         Envelope::default(),
-        Envelope { credential: Bytes::from_static(b"a-token-of-this-clusteR"), ..Envelope::default() },
-        Envelope { credential: mine.secret.clone(), session: other.session, volume: v.id, ..Envelope::default() },
-        Envelope { credential: mine.secret.clone(), ..Envelope::default() },
+        Envelope { credential: Bytes::from_static(b"a-token-of-this-clusteR"), ..envelope(None) },
+        Envelope { credential: mine.secret.clone(), session: other.session, volume: v.id, ..envelope(None) },
+        Envelope { credential: mine.secret.clone(), ..envelope(None) },
     ];
     for stranger in &wrong {
         for call in every_call(v.id, mine.session) {
@@ -145,7 +138,7 @@ async fn strangers_get_nothing_and_sessions_only_their_own() {
         }
     }
     let (credential, session) = (mine.secret.clone(), mine.session);
-    let own = Envelope { credential, session, volume: v.id, token: mine.token, ..Envelope::default() };
+    let own = Envelope { credential, session, volume: v.id, token: mine.token, ..envelope(None) };
     let next = VolumeId(v.id.0 + 1);
     let source = |volume| MasterCall::SourceAccess(volume, "lake".into());
     let others = [MasterCall::GetMap(next), MasterCall::StoreAccess(next), source(next)];
@@ -196,7 +189,7 @@ async fn open(
 ) -> Result<SessionGrant, FsError> {
     let mut request = session_request("vol", 500);
     change(&mut request);
-    let envelope = Envelope { credential: credential.clone(), ..Envelope::default() };
+    let envelope = Envelope { credential: credential.clone(), ..envelope(None) };
     match rig.core.call(envelope, MasterCall::OpenSession(request), 0).await {
         Ok(MasterReply::Session(grant)) => Ok(*grant),
         Ok(other) => panic!("{other:?}"),
@@ -222,7 +215,7 @@ async fn a_mount_token_opens_sessions_of_its_attachment_and_nothing_else() {
     let digest = rig.view(|s| s.digest());
     for credential in [&mount, &elsewhere] {
         for (session, volume) in [(SessionId(0), VolumeId(0)), (mine.session, v.id)] {
-            let envelope = Envelope { credential: credential.clone(), session, volume, ..Envelope::default() };
+            let envelope = Envelope { credential: credential.clone(), session, volume, ..envelope(None) };
             for call in every_call(v.id, mine.session) {
                 let r = rig.core.call(envelope.clone(), call.clone(), 0).await;
                 assert_eq!(r.as_ref().unwrap_err().error, FsError::Unauthenticated, "{call:?}: {r:?}");
@@ -256,15 +249,15 @@ async fn a_mount_token_opens_sessions_of_its_attachment_and_nothing_else() {
     let next = Token { attach: generation, incarnation: fusefs_types::Incarnation(2) };
     let again = open(&rig, &mount, |r| (r.session, r.token) = (mine.session, next)).await.unwrap();
     assert_eq!((again.session, again.token), (mine.session, next));
-    let own = Envelope { credential: again.secret, session: mine.session, volume: v.id, ..Envelope::default() };
+    let own = Envelope { credential: again.secret, session: mine.session, volume: v.id, ..envelope(None) };
     rig.core.call(own, MasterCall::RenewSession(mine.session, next, vec![]), 0).await.unwrap();
 
     // A client cannot move its session to another publication, whatever token it names to a metanode.
     let p = mine.map.partitions[0].id;
     for (attach, moved) in [(generation, false), (reading, true), (0, true)] {
         let call = MasterCall::AttachSession(mine.session, p, Token { attach, ..next });
-        let answer = rig.call(call).await;
-        assert_eq!(answer.as_ref().err().map(|r| r.error), moved.then_some(FsError::Fenced), "{attach}: {answer:?}");
+        let reply = rig.call(call).await;
+        assert_eq!(reply.as_ref().err().map(|r| r.error), moved.then_some(FsError::Fenced), "{attach}: {reply:?}");
     }
 
     // Over with the attachment.
@@ -305,26 +298,17 @@ async fn the_secret_of_a_session_says_what_its_publication_does_not_allow() {
         let grant = open(&rig, &credential, change).await.unwrap();
         assert_eq!(SessionLimits::in_secret(&grant.secret), SessionLimits::new(read_only, part), "{mount}");
         let (credential, session) = (grant.secret, grant.session);
-        let own = Envelope { credential, session, volume: v.id, ..Envelope::default() };
+        let own = Envelope { credential, session, volume: v.id, ..envelope(None) };
         let renewed = rig.core.call(own, MasterCall::RenewSession(session, grant.token, vec![]), 0).await;
         let Ok(MasterReply::Lease(lease)) = renewed else { panic!("{renewed:?}") };
         assert!(lease.secret.is_empty(), "it has the right one");
     }
-
-    // A metanode of an earlier version would refuse such a secret.
-    rig.nodes.0.lock().earlier = true;
-    sleep_until(Instant::now() + Duration::from_secs(3)).await;
-    let again = |r: &mut SessionRequest| {
-        (r.mount.0, r.read_only, r.token) = (604, true, Token { attach: reading, ..Token::default() });
-    };
-    let (_, reader) = attached(&rig, "vol", "node-b", true).await;
-    assert_eq!(open(&rig, &reader, again).await.unwrap().secret.len(), SECRET_BYTES);
 }
 
 #[tokio::test(start_paused = true)]
 async fn another_clusters_client_is_refused() {
     let rig = Rig::start(&["a"], quick_settings(), None).await;
-    let wrong = Envelope { cluster: fusefs_types::ClusterId(1), ..Envelope::default() };
+    let wrong = Envelope { cluster: fusefs_types::ClusterId(1), ..envelope(None) };
     let r = rig.core.call(wrong, MasterCall::ListVolumes, 0).await.unwrap_err();
     assert_eq!(r.error, FsError::WrongCluster);
 }

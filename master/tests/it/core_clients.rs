@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use fusefs_cluster_state::{Applied, ClusterCommand, ClusterState};
 use fusefs_master::{
     Core, MasterSettings,
-    log::{Leadership, Log, LogError, Solo},
+    replication::log::{Leadership, Log, LogError, Solo},
 };
 use fusefs_types::{FsError, Incarnation, Token, cluster::*, limits, ops::Envelope};
 use std::{sync::Arc, time::Duration};
@@ -17,14 +17,14 @@ use tokio::{
 /// Lines about clients.
 async fn lines(rig: &Rig) -> Vec<String> {
     match rig.ok(MasterCall::Info).await {
-        MasterReply::Info(info) => info.problems.into_iter().filter(|line| line.contains("client")).collect(),
+        MasterReply::Info(info) => info.problem_lines().into_iter().filter(|line| line.contains("client")).collect(),
         other => panic!("{other:?}"),
     }
 }
 
 fn waits(for_s: u64) -> Vec<Fault> {
     let (key, subject, text) = ("waits".into(), "partition 3".into(), format!("operations wait ({for_s})"));
-    vec![Fault { key, subject, text, for_ms: for_s * 1000 }]
+    vec![Fault { key, subject, text, for_ms: for_s * 1000, job: None }]
 }
 
 async fn seconds(n: u64) {
@@ -115,7 +115,7 @@ async fn a_silent_client_is_named_but_not_by_a_leader_that_has_just_begun() {
 }
 
 /// Like raft: a command takes its time, is applied even if its proposer has given up, and other calls see its effect
-/// before the proposer gets the answer.
+/// before the proposer gets the reply.
 struct Late(Arc<Solo>);
 
 #[async_trait]
@@ -160,7 +160,11 @@ async fn a_client_that_mounts_is_not_silent_however_long_its_master_has_led() {
     rig.until("the session's record", |rig| rig.view(|s| s.sessions().count() == 1)).await;
     assert!(!opening.is_finished());
     let MasterReply::Info(info) = core.call(envelope(None), MasterCall::Info, 0).await.unwrap() else { panic!() };
-    assert!(!info.problems.iter().any(|line| line.contains("unresponsive; its session")), "{:?}", info.problems);
+    assert!(
+        !info.problem_lines().iter().any(|line| line.contains("unresponsive; its session")),
+        "{:?}",
+        info.problem_lines()
+    );
     let MasterReply::Session(g) = opening.await.unwrap().unwrap() else { panic!() };
     let renewed = core.call(envelope(None), MasterCall::RenewSession(g.session, g.token, vec![]), 0).await;
     assert!(matches!(renewed, Ok(MasterReply::Lease(_))), "{renewed:?}");
@@ -192,8 +196,8 @@ async fn opens(core: &Core, attach: u64, mount: usize, deadline_ms: u32) -> bool
 async fn sessions_that_are_being_opened_count_already() {
     let (_rig, core, attach) = published().await;
     let most = limits::SESSIONS_PER_PUBLICATION_MAX;
-    let answers = futures::future::join_all((1..=most + 10).map(|mount| opens(&core, attach, mount, 0))).await;
-    assert_eq!(answers.iter().filter(|opened| **opened).count(), most);
+    let replies = futures::future::join_all((1..=most + 10).map(|mount| opens(&core, attach, mount, 0))).await;
+    assert_eq!(replies.iter().filter(|opened| **opened).count(), most);
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,8 +6,8 @@ use fusefs_cluster_state::{
     command::growth::{GrowthCommand, PartitionReady},
     record::Partition,
 };
-use fusefs_master::log::Log;
-use fusefs_types::{FsError, NodeId, PartitionId, cluster::*, problems::LITTLE_ROOM, trash::TRASH_LEVEL};
+use fusefs_master::replication::log::Log;
+use fusefs_types::{FsError, NodeId, PartitionId, cluster::*, problems::LITTLE_ROOM};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
 
@@ -17,12 +17,14 @@ async fn seconds(n: u64) {
     tokio::time::sleep_until(Instant::now() + Duration::from_secs(n)).await;
 }
 
-/// Registers metanodes that know the trash.
+const NEWER: u32 = fusefs_types::ops::FLOOR_LEVEL + 1;
+
+/// Registers metanodes that know a level above the floor.
 async fn join(rig: &Rig, ids: std::ops::RangeInclusive<u128>) {
     for id in ids {
         rig.add_node(&format!("h{id}"), id).await;
         let record = rig.view(|s| s.node(NodeId(id)).cloned()).unwrap();
-        rig.ok(MasterCall::Register(NodeRecord { feature_level: TRASH_LEVEL, ..record })).await;
+        rig.ok(MasterCall::Register(NodeRecord { feature_level: NEWER, ..record })).await;
     }
 }
 
@@ -48,9 +50,9 @@ fn load(rig: &Rig, mib: &[u64]) {
     rig.nodes.0.lock().memory.extend(loads);
 }
 
-/// What the first metanode is told.
+/// What the first metanode receives.
 async fn advice(rig: &Rig) -> RoomAdvice {
-    let heartbeat = Heartbeat { orders: 3, ..heartbeats(&rig.nodes).remove(0) };
+    let heartbeat = heartbeats(&rig.nodes).remove(0);
     match rig.ok(MasterCall::Heartbeat(heartbeat)).await {
         MasterReply::Advice(advice) => advice,
         other => panic!("{other:?}"),
@@ -75,7 +77,7 @@ async fn a_partition_enters_the_map_with_a_range_of_its_own_the_level_and_the_tr
         let all = mapped(r);
         let fake = r.nodes.0.lock();
         for p in &all {
-            assert_eq!((fake.levels[&p.id], fake.trash[&p.id].0), (TRASH_LEVEL, 60_000), "partition {}", p.id);
+            assert_eq!((fake.levels[&p.id], fake.trash[&p.id].0), (NEWER, 60_000), "partition {}", p.id);
         }
         all.len() == 6
     })
@@ -113,7 +115,7 @@ async fn grown_with(bug: GrowthBugs) -> Result<(), &'static str> {
     let rig = cluster().await;
     rig.ok(MasterCall::SetTrash("vol".into(), 60)).await;
     seconds(30).await;
-    rig.log.plant(bug);
+    rig.log.inject(bug);
     rig.ok(MasterCall::SetPartitions("vol".into(), 5)).await;
     rig.nodes.0.lock().refuses_trash = true;
     seconds(5).await;
@@ -171,8 +173,6 @@ async fn a_volume_keeps_two_open_partitions_and_closed_ones_are_told_of_them() {
     load(&rig, &[240, 260]);
     seconds(30).await;
     assert_eq!(mapped(&rig).len(), 4, "the first one is not a tenth below its mark");
-    let earlier = rig.ok(MasterCall::Heartbeat(heartbeats(&rig.nodes).remove(0))).await;
-    assert_eq!(earlier, MasterReply::Ok, "an earlier metanode could not read advice");
 }
 
 #[tokio::test(start_paused = true)]

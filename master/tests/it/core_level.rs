@@ -2,12 +2,17 @@
 
 use crate::fake::*;
 use async_trait::async_trait;
-use fusefs_cluster_state::{Applied, ClusterCommand, ClusterState, LEVEL};
+use fusefs_cluster_state::{Applied, ClusterCommand, ClusterState, LEVEL, level::FLOOR};
 use fusefs_master::{
     MasterSettings,
-    log::{Leadership, Log, LogError, Solo},
+    replication::log::{Leadership, Log, LogError, Solo},
 };
-use fusefs_types::{FsError, Incarnation, NodeId, Token, cluster::*, limits};
+use fusefs_types::{
+    FsError, NodeId,
+    cluster::*,
+    limits,
+    ops::{Envelope, FLOOR_LEVEL},
+};
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
@@ -58,7 +63,7 @@ async fn cluster() -> (Rig, Arc<Three>) {
     let solo = Solo::new(settings.address());
     let log = Arc::new(Three(solo.clone(), Mutex::default()));
     let rig = Rig::start_on(solo, log.clone(), &["a", "b", "c", "d"], settings, None).await;
-    know(&rig, [LEVEL, 0]);
+    know(&rig, [LEVEL, FLOOR]);
     rig.store("st").await;
     rig.volume("vol").await;
     (rig, log)
@@ -66,40 +71,40 @@ async fn cluster() -> (Rig, Arc<Three>) {
 
 /// Checks: PROTOCOL 4.
 #[tokio::test(start_paused = true)]
-async fn nothing_new_is_logged_while_a_master_does_not_know_it() {
+async fn a_leader_raises_the_log_to_the_floor_before_it_serves() {
     let (rig, log) = cluster().await;
-    let refusal = rig.refused(MasterCall::DrainNode("a:7401".into(), true)).await;
-    assert!(refusal.error == FsError::UpgradeNeeded && refusal.message.contains("10 min"), "{refusal:?}");
-    let MasterReply::Info(info) = rig.ok(MasterCall::Info).await else { panic!() };
-    let notices: Vec<&str> = info.faults.iter().filter(|f| f.fault.is_notice()).map(|f| f.who.as_str()).collect();
-    assert_eq!((notices, info.problems), (vec!["master y:7000"], vec![]), "the next server may be upgraded");
-
-    // Lost replicas wait, and a volume that is still being fenced is deleted later.
-    rig.ok(MasterCall::AddMounter("node-a".into())).await;
-    let (volume, part, node) = ("vol".into(), String::new(), "node-a".into());
-    let right = PublishSpec { volume, part, node, mode: AccessMode::MultiNodeMultiWriter, read_only: false };
-    let MasterReply::Published(right) = rig.ok(MasterCall::PublishVolume(right)).await else { panic!() };
-    let token = Token { attach: right.generation, incarnation: Incarnation(1) };
-    let mount = SessionRequest { token, ..session_request("vol", 1) };
-    let MasterReply::Session(g) = rig.ok(MasterCall::OpenSession(mount)).await else { panic!() };
-    rig.ok(MasterCall::AttachSession(g.session, g.map.partitions[0].id, g.token)).await;
-    rig.nodes.0.lock().nodes.values_mut().for_each(|n| n.down = true);
-    rig.ok(MasterCall::UnpublishVolume("vol".into(), String::new(), "node-a".into())).await;
-    let refusal = rig.refused(MasterCall::DeleteVolume("vol".into(), false)).await;
-    assert!(refusal.error == FsError::InUse && refusal.message.contains("still being fenced"), "{refusal:?}");
+    let logged = log.1.lock().clone();
+    assert!(matches!(logged[..], [ClusterCommand::Init(_), ClusterCommand::SetLevel(FLOOR), ..]), "{logged:?}");
     minutes(30).await;
-    rig.nodes.0.lock().nodes.values_mut().for_each(|n| n.down = false);
-    rig.until("the fence", |r| r.view(|s| s.publications().count() == 0)).await;
-    rig.ok(MasterCall::DeleteVolume("vol".into(), false)).await;
-    rig.until("the deletion", |r| r.view(|s| s.volumes().count() == 0)).await;
-    assert_eq!(level(&rig), 1);
-    let newer: Vec<_> = log.1.lock().iter().filter(|c| c.level() > 1).cloned().collect();
-    assert_eq!(newer, []);
-    assert!(!log.1.lock().iter().any(|c| matches!(c, ClusterCommand::SetLevel(_))));
+    assert_eq!(level(&rig), FLOOR, "one master knows no more");
+    rig.ok(MasterCall::DrainNode("a:7401".into(), true)).await;
+}
 
-    // Without volumes there is nothing to go back to.
-    know(&rig, [LEVEL; 2]);
-    rig.until("the next level", |r| level(r) == LEVEL).await;
+/// Checks: SEMANTICS earlier-releases.
+#[tokio::test(start_paused = true)]
+async fn programs_below_the_floor_are_refused_with_the_upgrade_step() {
+    let (rig, _) = cluster().await;
+    let (grant, node) = (rig.session("vol", 1).await, rig.view(|s| s.node(NodeId(1)).cloned()).unwrap());
+    for (call, step) in [
+        (MasterCall::Register(NodeRecord { feature_level: FLOOR_LEVEL - 1, ..node }), "upgrade this metanode"),
+        (MasterCall::OpenSession(session_request("vol", 2)), "mount again"),
+        (MasterCall::RenewSession(grant.session, grant.token, vec![]), "mount again"),
+        (MasterCall::StoreAccess(grant.map.volume), "upgrade it"),
+    ] {
+        let older = Envelope { feature_level: FLOOR_LEVEL - 1, ..envelope(None) };
+        let refusal = rig.core.call(older, call, 0).await.unwrap_err();
+        assert!(refusal.error == FsError::UpgradeNeeded && refusal.message.contains(step), "{refusal:?}");
+    }
+    rig.core.call(Envelope::default(), MasterCall::Info, 0).await.expect("HTTP calls have no level");
+}
+
+/// Release b7cace5d raises no partition by itself.
+#[tokio::test(start_paused = true)]
+async fn partitions_below_the_floor_are_raised_at_once() {
+    let (rig, _) = cluster().await;
+    minutes(30).await;
+    rig.nodes.0.lock().levels = rig.view(|s| s.partitions().map(|p| (p.id, 13)).collect());
+    rig.until("the floor", |r| feature_levels(r) == [FLOOR_LEVEL; PARTITIONS]).await;
 }
 
 /// Checks: PROTOCOL 4.
@@ -107,7 +112,7 @@ async fn nothing_new_is_logged_while_a_master_does_not_know_it() {
 async fn a_new_cluster_waits_only_for_its_masters() {
     let (rig, _) = cluster().await;
     minutes(5).await;
-    assert_eq!(level(&rig), 1, "one of them is not up yet");
+    assert_eq!(level(&rig), FLOOR, "one of them is not up yet");
     know(&rig, [LEVEL; 2]);
     let begin = Instant::now();
     rig.until("the next level", |r| level(r) == LEVEL).await;
@@ -121,21 +126,20 @@ async fn masters_may_go_back_for_ten_minutes() {
     minutes(11).await;
     know(&rig, [LEVEL; 2]);
     minutes(9).await;
-    know(&rig, [0, LEVEL]);
+    know(&rig, [FLOOR, LEVEL]);
     minutes(2).await;
     know(&rig, [LEVEL; 2]);
     minutes(9).await;
-    assert_eq!(level(&rig), 1, "the ten minutes began anew");
+    assert_eq!(level(&rig), FLOOR, "the ten minutes began anew");
     // A master that is away may come back with either version.
     rig.nodes.0.lock().masters.remove("x:7000");
     minutes(2).await;
     know(&rig, [LEVEL; 2]);
     minutes(9).await;
-    assert_eq!(level(&rig), 1);
+    assert_eq!(level(&rig), FLOOR);
     minutes(2).await;
     assert_eq!(level(&rig), LEVEL);
-    assert_eq!(log.1.lock().iter().filter(|c| matches!(c, ClusterCommand::SetLevel(_))).count(), 1);
-    rig.ok(MasterCall::DrainNode("a:7401".into(), true)).await;
+    assert_eq!(log.1.lock().iter().filter(|c| matches!(c, ClusterCommand::SetLevel(LEVEL))).count(), 1);
 }
 
 /// The metanodes say that they know this feature level.
@@ -158,7 +162,7 @@ async fn partitions_of_a_volume_get_a_feature_level_when_all_its_metanodes_know_
     rig.store("st").await;
     rig.volume("old").await;
     minutes(30).await;
-    for (before, level) in [(vec![], 3), (vec![3; PARTITIONS], 4)] {
+    for (before, level) in [(vec![], FLOOR_LEVEL + 1), (vec![FLOOR_LEVEL + 1; PARTITIONS], FLOOR_LEVEL + 2)] {
         upgrade(&rig, 1..=2, level).await;
         minutes(30).await;
         assert_eq!(feature_levels(&rig), before, "one metanode is of an earlier version");
@@ -174,11 +178,11 @@ async fn partitions_of_a_volume_get_a_feature_level_when_all_its_metanodes_know_
 #[tokio::test(start_paused = true)]
 async fn a_new_volume_has_its_feature_level_from_the_start() {
     let rig = Rig::start(&["a", "b", "c"], quick_settings(), None).await;
-    upgrade(&rig, 1..=3, 3).await;
+    upgrade(&rig, 1..=3, FLOOR_LEVEL + 1).await;
     rig.store("st").await;
     rig.volume("first").await;
-    assert_eq!(feature_levels(&rig), vec![3; PARTITIONS]);
+    assert_eq!(feature_levels(&rig), vec![FLOOR_LEVEL + 1; PARTITIONS]);
     minutes(30).await;
     rig.volume("second").await;
-    assert_eq!(feature_levels(&rig), vec![3; 2 * PARTITIONS]);
+    assert_eq!(feature_levels(&rig), vec![FLOOR_LEVEL + 1; 2 * PARTITIONS]);
 }

@@ -7,7 +7,14 @@ use tokio::time::Instant;
 
 fn record(id: u128, addr: &str) -> NodeRecord {
     let host = addr.split(':').next().unwrap().into();
-    NodeRecord { id: NodeId(id), addr: addr.into(), host, capacity: 0, memory: 1 << 30, feature_level: 1 }
+    NodeRecord {
+        id: NodeId(id),
+        addr: addr.into(),
+        host,
+        capacity: 0,
+        memory: 1 << 30,
+        feature_level: fusefs_types::ops::FLOOR_LEVEL,
+    }
 }
 
 async fn seconds(n: u64) {
@@ -16,7 +23,7 @@ async fn seconds(n: u64) {
 
 async fn problems(rig: &Rig) -> String {
     match rig.ok(MasterCall::Info).await {
-        MasterReply::Info(i) => i.problems.join("\n"),
+        MasterReply::Info(i) => i.problem_lines().join("\n"),
         other => panic!("{other:?}"),
     }
 }
@@ -107,8 +114,9 @@ async fn heartbeats_are_answered_with_the_addresses_that_changed() {
             faults: vec![],
             addresses,
             sessions: vec![],
-            orders: 0,
+            orders: 3,
             zone: String::new(),
+            suspended: 0,
         };
         rig.ok(MasterCall::Heartbeat(h))
     };
@@ -121,7 +129,7 @@ async fn heartbeats_are_answered_with_the_addresses_that_changed() {
     assert_eq!((nodes[1].1.as_str(), beat(next).await), ("b:7999", MasterReply::Ok));
 }
 
-/// A metanode that answers proves nothing about its replicas.
+/// A metanode that responds proves nothing about its replicas.
 #[tokio::test(start_paused = true)]
 async fn replicas_that_are_missing_or_stuck_on_living_metanodes_are_named() {
     let rig = Rig::start(&["a", "b", "c"], quick_settings(), None).await;
@@ -164,7 +172,7 @@ async fn a_volume_and_its_problems_say_the_same() {
     rig.store("st").await;
     rig.volume("vol").await;
     let info = async || match rig.ok(MasterCall::Info).await {
-        MasterReply::Info(i) => (i.volumes[0].redundancy.clone(), i.problems.join("\n")),
+        MasterReply::Info(i) => (i.volumes[0].redundancy.clone(), i.problem_lines().join("\n")),
         other => panic!("{other:?}"),
     };
     seconds(20).await;
@@ -229,9 +237,8 @@ async fn replicas_that_differ_are_named() {
     differs(false);
     seconds(60).await;
     assert_eq!(problems(&rig).await, "");
-    // An old metanode would answer for itself what it should pass on.
     rig.nodes.0.lock().nodes.get_mut("b:7402").unwrap().cut = true;
     differs(true);
     seconds(60).await;
-    assert_eq!(problems(&rig).await, "", "a digest is asked for directly or not at all");
+    assert!(problems(&rig).await.contains("(b:7402) has another state"), "another metanode relays the request");
 }

@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use fusefs_cluster_state::{Applied, ClusterCommand, ClusterState, LEVEL};
 use fusefs_master::{
     MasterSettings,
-    log::{Leadership, Log, LogError, MastersGroup, Solo},
+    replication::log::{Leadership, Log, LogError, MastersGroup, Solo},
 };
 use fusefs_types::{FsError, NodeId, ReplicaId, Rng, cluster::*};
 use parking_lot::Mutex;
@@ -20,10 +20,10 @@ struct Members {
     group: FakeGroup,
     all: Vec<Member>,
     down: BTreeSet<ReplicaId>,
-    handed_over: u32,
+    transferred: u32,
 }
 
-/// The log of masters that come and go. The asked one answers for whichever leads.
+/// The log of masters that come and go. The one that is called replies for whichever leads.
 struct Changing {
     solo: Arc<Solo>,
     members: Mutex<Members>,
@@ -81,14 +81,14 @@ impl Log for Changing {
         members.all.retain(|m| stays(&m.replica));
         Ok(true)
     }
-    async fn hand_over(&self, to: ReplicaId) -> Result<(), LogError> {
+    async fn transfer_leader(&self, to: ReplicaId) -> Result<(), LogError> {
         let mut guard = self.members.lock();
         let members = &mut *guard;
         let old = members.group.led_by(&|r: ReplicaId| !members.down.contains(&r));
         let mut fit = members.group.voters.iter().flatten().filter(|r| Some(**r) != old && !members.down.contains(*r));
         let next = fit.find(|r| to == ReplicaId(0) || **r == to).copied().ok_or(LogError::Unavailable)?;
         members.group.leader = next;
-        members.handed_over += 1;
+        members.transferred += 1;
         Ok(())
     }
 }
@@ -157,10 +157,10 @@ async fn one_master_becomes_three_and_each_of_them_is_replaced() {
         assert!(c.change(new, "").await.unwrap().contains(new));
         assert!(c.change(new, "").await.unwrap().contains(new), "a repetition changes nothing");
     }
-    // The first one leads: it hands over before it goes.
+    // The first one leads: it transfers leadership before it goes.
     c.runs("m3:7000");
     assert_eq!(c.change("m3:7000", FIRST).await.unwrap(), set(&["m1:7000", "m2:7000", "m3:7000"]));
-    assert!(c.log.members.lock().handed_over > 0);
+    assert!(c.log.members.lock().transferred > 0);
     // A lost disk: the new one has the same address.
     let lost = c.log.members.lock().all.iter().find(|m| m.addr == "m1:7000").unwrap().replica;
     c.log.members.lock().down.insert(lost);

@@ -5,7 +5,7 @@ use crate::{fake::*, group::FakeRaft};
 use fusefs_cluster_state::{ClusterCommand, ClusterState, command::CreateVolume, record::Partition};
 use fusefs_master::{
     MasterSettings, NodeSuccession,
-    log::{Leadership, Log, Solo},
+    replication::log::{Leadership, Log, Solo},
 };
 use fusefs_types::{FsError, NodeId, PartitionId, ReplicaId, StoreId, cluster::*, ops::Envelope};
 use std::{
@@ -89,12 +89,12 @@ fn replicas(fake: &Fake) -> Vec<Vec<ReplicaId>> {
     fake.nodes.values().map(|n| n.replicas.keys().copied().collect()).collect()
 }
 
-/// Each order to make a replica or to change members arrives once more. Whether that has changed anything.
+/// Delivers each command to make a replica or to change members once more. Returns whether that changed anything.
 fn repeat_orders(rig: &Rig) -> bool {
     let mut fake = rig.nodes.0.lock();
     let before = (fake.groups.clone(), replicas(&fake));
     for (addr, call) in fake.sent.clone() {
-        if !fake.nodes[&addr].down && !matches!(call, NodeCall::HandOver(..)) {
+        if !fake.nodes[&addr].down && !matches!(call, NodeCall::TransferLeader(..)) {
             let _ = fake.serve(&addr, call);
         }
     }
@@ -127,7 +127,7 @@ async fn a_lost_metanode_is_replaced_after_the_grace_and_not_before() {
     down(&rig, 1, true);
     seconds(GRACE_S - 5).await;
     assert_eq!((rig.view(places), rig.nodes.0.lock().sent.len()), (before, 0));
-    let told = info(&rig).await.problems.join("\n");
+    let told = info(&rig).await.problem_lines().join("\n");
     assert!(told.contains("rebuilt on other metanodes in") && told.contains("fusefs node remove a:7401"), "{told}");
     whole_without(&rig, 3, &[1]).await;
     let MasterReply::Volume(v) = rig.ok(MasterCall::GetVolume("vol".into())).await else { panic!() };
@@ -137,7 +137,7 @@ async fn a_lost_metanode_is_replaced_after_the_grace_and_not_before() {
     rig.until("old replicas are destroyed", |r| r.view(|s| s.doomed().count() == 0)).await;
     assert!(rig.nodes.0.lock().nodes["a:7401"].replicas.is_empty());
     seconds(2).await;
-    assert_eq!(info(&rig).await.problems, Vec::<String>::new());
+    assert_eq!(info(&rig).await.problem_lines(), Vec::<String>::new());
 }
 
 /// Checks: SEMANTICS server-failures.
@@ -197,7 +197,7 @@ async fn another_target_is_chosen_when_the_first_one_has_no_room() {
     assert_eq!(joins, 2, "it was not asked again and again");
 }
 
-/// A master may die before it sends an order, and before it hears the answer.
+/// A master may die before it sends a command, and before it receives the reply.
 /// Checks: PROTOCOL 71.
 #[tokio::test(start_paused = true)]
 async fn the_next_leading_master_goes_on_wherever_the_last_one_was() {
@@ -218,14 +218,14 @@ async fn the_next_leading_master_goes_on_wherever_the_last_one_was() {
     }
 }
 
-/// A master orders a learner, and is deposed. Its successor gives the move up, and then the order arrives. Returns
+/// A master requests a learner, and is deposed. Its successor gives the move up, and then the command arrives. Returns
 /// whether the group has a learner then, and what status says.
-async fn deposed(planted: bool) -> (bool, String) {
+async fn deposed(injected: bool) -> (bool, String) {
     let rig = cluster(&["a", "b", "c", "d"], 1).await;
     let (old, target) = inside_and_outside(&rig);
     {
         let mut fake = rig.nodes.0.lock();
-        (fake.holds_orders, fake.raft.late_orders) = (true, planted);
+        (fake.holds_orders, fake.raft.late_commands) = (true, injected);
     }
     rig.ok(MasterCall::DrainNode(addr(&rig, old), true)).await;
     let changes = |call: &NodeCall| matches!(call, NodeCall::ChangeMembers(..));
@@ -243,7 +243,7 @@ async fn deposed(planted: bool) -> (bool, String) {
     }
     let learns = rig.nodes.0.lock().groups.values().any(|g| !g.learners.is_empty());
     seconds(20).await;
-    (learns, info(&rig).await.problems.join("\n"))
+    (learns, info(&rig).await.problem_lines().join("\n"))
 }
 
 /// Checks: PROTOCOL 71.
@@ -282,12 +282,12 @@ async fn a_drained_metanode_gets_no_replicas_and_a_removed_one_is_forgotten() {
         host: String::new(),
         capacity: 0,
         memory: 0,
-        feature_level: 1,
+        feature_level: fusefs_types::ops::FLOOR_LEVEL,
     };
     let known = Envelope { cluster: rig.view(|s| s.cluster()), ..envelope(None) };
     let refusal = rig.core.call(known, MasterCall::Register(record), 0).await.unwrap_err();
     assert!(refusal.error == FsError::WrongCluster && refusal.message.contains("was removed"), "{refusal:?}");
-    assert_eq!(info(&rig).await.problems, Vec::<String>::new());
+    assert_eq!(info(&rig).await.problem_lines(), Vec::<String>::new());
 
     rig.ok(MasterCall::DrainNode("a:7401".into(), false)).await;
     assert_eq!(info(&rig).await.nodes[0].duty, None);
@@ -303,7 +303,7 @@ async fn a_silent_metanode_that_is_removed_is_not_waited_for() {
     rig.until("its end", |r| r.view(|s| s.node(NodeId(1)).is_none())).await;
     assert!(begin.elapsed() < Duration::from_secs(GRACE_S / 2), "{:?}", begin.elapsed());
     whole_without(&rig, 3, &[1]).await;
-    assert_eq!(info(&rig).await.problems, Vec::<String>::new());
+    assert_eq!(info(&rig).await.problem_lines(), Vec::<String>::new());
 }
 
 #[tokio::test(start_paused = true)]
@@ -320,7 +320,7 @@ async fn a_metanode_that_is_needed_is_not_removed() {
     seconds(5).await;
     let refusal = rig.refused(MasterCall::RemoveNode("a:7401".into())).await;
     assert!(refusal.error == FsError::InUse && refusal.message.contains("the only replica"), "{refusal:?}");
-    let told = info(&rig).await.problems.join("\n");
+    let told = info(&rig).await.problem_lines().join("\n");
     assert!(told.contains("3 of their partitions have lost their majority: bring it back"), "{told}");
     assert_eq!(rig.view(|s| s.duty(NodeId(1))), None);
 }
@@ -328,7 +328,7 @@ async fn a_metanode_that_is_needed_is_not_removed() {
 #[tokio::test(start_paused = true)]
 async fn a_volume_gets_more_replicas_with_more_metanodes_and_fewer_when_asked() {
     let rig = cluster(&["a"], 0).await;
-    assert_eq!(info(&rig).await.problems, Vec::<String>::new(), "one metanode alone is no fault");
+    assert_eq!(info(&rig).await.problem_lines(), Vec::<String>::new(), "one metanode alone is no fault");
     rig.add_node("b", 2).await;
     rig.add_node("c", 3).await;
     whole_without(&rig, 3, &[]).await;
@@ -353,7 +353,7 @@ async fn a_wish_that_cannot_be_met_is_no_problem() {
     rig.ok(MasterCall::DrainNode("a:7401".into(), true)).await;
     seconds(5).await;
     let seen = info(&rig).await;
-    assert_eq!(seen.problems, Vec::<String>::new(), "the next server may be restarted");
+    assert_eq!(seen.problem_lines(), Vec::<String>::new(), "the next server may be restarted");
     let told = notices(&seen);
     assert!(told.starts_with("volume vol cannot have what was asked for: partition 1 has a replica on"), "{told}");
     rig.add_node("d", 4).await;
@@ -361,7 +361,7 @@ async fn a_wish_that_cannot_be_met_is_no_problem() {
     assert_eq!(notices(&info(&rig).await), "");
 }
 
-/// The others do not reach each other, which heartbeats do not tell.
+/// The others do not reach each other, which heartbeats do not report.
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_is_needed_stays_and_the_masters_do_not_insist() {
     let rig = cluster(&["a", "b", "c"], 1).await;
@@ -402,9 +402,9 @@ async fn a_replica_that_differs_from_all_others_is_made_anew_and_its_data_is_kep
     differs(leader);
     whole_without(&rig, 3, &[leader]).await;
     let first = rig.nodes.0.lock().sent.first().cloned();
-    assert!(matches!(first, Some((_, NodeCall::HandOver(..)))), "the new one would be a copy of it: {first:?}");
+    assert!(matches!(first, Some((_, NodeCall::TransferLeader(..)))), "the new one would be a copy of it: {first:?}");
     seconds(20).await;
-    let told = info(&rig).await.problems.join("\n");
+    let told = info(&rig).await.problem_lines().join("\n");
     let copy = format!("was rebuilt: report this, and copy the data directory of metanode {}", addr(&rig, leader));
     assert!(told.contains(&copy) && !told.contains("has another state"), "{told}");
     assert!(rig.core.metrics().lines().any(|line| line == "fusefs_partitions_differing 1"));
@@ -418,7 +418,7 @@ async fn a_replica_that_differs_from_all_others_is_made_anew_and_its_data_is_kep
     rig.nodes.0.lock().groups.get_mut(&id).unwrap().leader = spoilt;
     seconds(GRACE_S * 2).await;
     assert_ne!(rig.nodes.0.lock().groups[&id].leader, spoilt, "it stays, but does not lead");
-    let told = info(&rig).await.problems.join("\n");
+    let told = info(&rig).await.problem_lines().join("\n");
     assert!(told.contains("To rebuild it: `fusefs partition move") && told.contains(&copy), "{told}");
     assert_eq!((rig.view(places).remove(0), rig.nodes.0.lock().destroyed.len()), (after, 0));
 
@@ -427,7 +427,7 @@ async fn a_replica_that_differs_from_all_others_is_made_anew_and_its_data_is_kep
     tokio::time::advance(Duration::from_secs(24 * 3600)).await;
     rig.until("the old replica is destroyed", |r| r.view(|s| s.doomed().count() == 0)).await;
     seconds(20).await;
-    assert_eq!(info(&rig).await.problems, Vec::<String>::new());
+    assert_eq!(info(&rig).await.problem_lines(), Vec::<String>::new());
 }
 
 #[tokio::test(start_paused = true)]
@@ -437,7 +437,7 @@ async fn a_replica_that_differs_is_not_forgotten_while_its_metanode_is_away() {
     for away in [false, true] {
         down(&rig, 1, away);
         seconds(20).await;
-        let told = info(&rig).await.problems.join("\n");
+        let told = info(&rig).await.problem_lines().join("\n");
         assert!(told.contains("has another state"), "{away}: {told}");
     }
 }
@@ -500,7 +500,7 @@ async fn nothing_moves_while_half_of_the_metanodes_are_silent() {
     down(&rig, other, true);
     seconds(GRACE_S * 3).await;
     assert_eq!(rig.nodes.0.lock().sent.len(), 0);
-    let told = info(&rig).await.problems.join("\n");
+    let told = info(&rig).await.problem_lines().join("\n");
     assert!(told.contains("half of the metanodes"), "{told}");
     down(&rig, other, false);
     whole_without(&rig, 3, &[one]).await;
@@ -520,7 +520,7 @@ async fn a_new_metanode_at_the_old_address_ends_the_wait_for_the_old_one() {
     assert_eq!(succession().await, Err(FsError::Unavailable), "both seem to live");
     seconds(10).await;
     assert_eq!(succession().await, Ok(NodeSuccession { new: NodeId(9), old: vec![NodeId(1)] }));
-    let told = info(&rig).await.problems.join("\n");
+    let told = info(&rig).await.problem_lines().join("\n");
     let left = told.split_once("a new metanode has its address; they will be rebuilt in ").expect(&told).1;
     let left = left.split_once(" s, or at once after `fusefs node replace a:7401`").expect(&told).0;
     seconds(left.parse::<u64>().unwrap() - 1).await;
@@ -563,15 +563,15 @@ async fn an_operator_moves_replicas_and_leaders() {
     };
     let leader = async || partition().await.members.into_iter().find(|m| m.leads).unwrap().addr;
     for member in partition().await.members {
-        rig.ok(MasterCall::HandOver(id, member.addr.clone())).await;
+        rig.ok(MasterCall::TransferLeader(id, member.addr.clone())).await;
         seconds(1).await;
         assert_eq!(leader().await, member.addr);
     }
     let last = leader().await;
-    rig.ok(MasterCall::HandOver(id, String::new())).await;
+    rig.ok(MasterCall::TransferLeader(id, String::new())).await;
     seconds(1).await;
     assert_ne!(leader().await, last);
-    assert_eq!(rig.refused(MasterCall::HandOver(id, addr(&rig, from))).await.error, FsError::NotFound);
+    assert_eq!(rig.refused(MasterCall::TransferLeader(id, addr(&rig, from))).await.error, FsError::NotFound);
     // Without names the masters choose both.
     rig.ok(MasterCall::MoveReplica(id, String::new(), String::new())).await;
     whole_without(&rig, 3, &[]).await;

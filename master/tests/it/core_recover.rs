@@ -51,7 +51,7 @@ async fn one_replica_goes_on_and_redundancy_is_made_anew() {
     rig.ok(recover()).await;
     rig.until("one replica", |r| members(r) == [places[2]] && r.view(|s| s.moves().count() == 0)).await;
     rig.ok(recover()).await;
-    // Two of five metanodes are silent: that looks like no cut network.
+    // Two of five metanodes are silent: that does not look like a network partition.
     rig.until("three replicas", |r| members(r).len() == 3 && r.view(|s| s.moves().count() == 0)).await;
     assert!(members(&rig).contains(&places[2]));
     // The lost disks come back.
@@ -65,7 +65,7 @@ async fn a_partition_whose_replicas_return_needs_no_recovery() {
     let (rig, id, places) = two_lost().await;
     seconds(5).await;
     let before = members(&rig);
-    // Its metanode does not take the order yet.
+    // Its metanode does not accept the command yet.
     rig.nodes.0.lock().destroyed.extend((1..50).map(ReplicaId));
     rig.ok(MasterCall::RecoverPartition(id, String::new())).await;
     seconds(5).await;

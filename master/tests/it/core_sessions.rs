@@ -3,7 +3,7 @@
 use crate::fake::*;
 use bytes::Bytes;
 use fusefs_data_path::{PutMode, object};
-use fusefs_master::log::Leadership;
+use fusefs_master::replication::log::Leadership;
 use fusefs_types::{FsError, Incarnation, ObjectId, PartitionId, Token, cluster::*, limits};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -110,7 +110,7 @@ async fn a_clean_close_leaves_nothing_to_sweep() {
         let g = rig.session("vol", 1).await;
         rig.ok(MasterCall::AttachSession(g.session, g.map.partitions[0].id, g.token)).await;
         rig.ok(MasterCall::CloseSession(g.session, g.token, leftovers)).await;
-        rig.ok(MasterCall::CloseSession(g.session, g.token, leftovers)).await; // its answer may have been lost
+        rig.ok(MasterCall::CloseSession(g.session, g.token, leftovers)).await; // its reply may have been lost
         rig.until("the end of the session", |r| r.view(|s| s.sessions().count() == 0)).await;
         assert_eq!(rig.view(|s| s.sweeps().count() as u64), leftovers.min(1));
     }
@@ -180,7 +180,7 @@ async fn what_a_killed_client_had_uploaded_is_swept_while_its_session_lives() {
             kept.push(id.key());
         }
     }
-    // The partition cannot be told: nothing may be deleted, because the old client might still commit there.
+    // The partition cannot be notified: nothing may be deleted, because the old client might still commit there.
     rig.nodes.0.lock().nodes.values_mut().for_each(|n| n.down = true);
     let next = SessionRequest { session: g.session, token: token(0, 2), ..session_request("vol", 1) };
     rig.ok(MasterCall::OpenSession(next)).await;
@@ -199,7 +199,7 @@ async fn what_a_killed_client_had_uploaded_is_swept_while_its_session_lives() {
     assert_eq!(rig.nodes.0.lock().fenced.len(), 1, "once for each takeover");
 }
 
-/// A client that reaches metanodes and no master is alive; a fenced one is not, whatever was heard of it before.
+/// A client that reaches metanodes and no master is alive; a fenced one is not, whatever was reported of it before.
 #[tokio::test(start_paused = true)]
 async fn what_metanodes_hear_of_a_session_renews_it() {
     let rig = Rig::start(&["a"], quick_settings(), None).await;
@@ -243,7 +243,7 @@ async fn a_mount_token_opens_no_endless_number_of_sessions() {
     }
     let refusal = rig.refused(open(most + 1, right.generation)).await;
     assert!(refusal.error == FsError::Overloaded && refusal.message.contains("session list"), "{refusal:?}");
-    rig.ok(open(most, right.generation)).await; // the answer was lost; asked again
+    rig.ok(open(most, right.generation)).await; // a retry after a lost reply
     rig.ok(open(most + 1, 0)).await; // another mount of the volume
 }
 
@@ -261,7 +261,7 @@ impl Attached {
         let rig = Rig::start(hosts, quick_settings(), None).await;
         rig.store("st").await;
         rig.ok(MasterCall::CreateVolume(VolumeSpec { partitions: 7, ..spec("vol") })).await;
-        pass(Duration::from_secs(30)).await; // heartbeats have told who leads
+        pass(Duration::from_secs(30)).await; // heartbeats have reported who leads
         let grant = rig.session("vol", 1).await;
         let first = &grant.map.partitions[0];
         let mut members = first.members.clone();
@@ -283,7 +283,7 @@ impl Attached {
     /// What status says about its client.
     async fn line(&self) -> String {
         let MasterReply::Info(info) = self.rig.ok(MasterCall::Info).await else { panic!() };
-        info.problems.into_iter().find(|line| line.contains("unresponsive; its session")).unwrap_or_default()
+        info.problem_lines().into_iter().find(|line| line.contains("unresponsive; its session")).unwrap_or_default()
     }
 }
 

@@ -15,7 +15,7 @@ async fn is_late(rig: &Rig, token: &ClusterToken) -> bool {
     let MasterReply::Info(info) = rig.core.call(envelope(Some(token)), MasterCall::Info, 0).await.unwrap() else {
         panic!("no info")
     };
-    info.problems.iter().any(|line| line.starts_with("metanode a:7401") && line.contains("newest cluster token"))
+    info.problem_lines().iter().any(|line| line.starts_with("metanode a:7401") && line.contains("newest cluster token"))
 }
 
 /// Checks: SEMANTICS rotation.
@@ -30,7 +30,7 @@ async fn sessions_and_metanodes_outlive_changes_of_the_cluster_token() {
     // The secret that a renewal with `secret` brings; empty = it stays.
     let renew = async |secret: &Bytes| {
         let (credential, session) = (secret.clone(), mine.session);
-        let own = Envelope { credential, session, volume: v.id, ..Envelope::default() };
+        let own = Envelope { credential, session, volume: v.id, ..envelope(None) };
         match rig.core.call(own, MasterCall::RenewSession(session, mine.token, vec![]), 0).await {
             Ok(MasterReply::Lease(lease)) => Ok(lease.secret),
             Ok(other) => panic!("{other:?}"),

@@ -2,13 +2,8 @@
 
 use crate::fake::*;
 use bytes::Bytes;
-use fusefs_cluster_state::{ClusterState, LEVEL};
 use fusefs_data_path::{PutMode, object};
-use fusefs_types::{
-    FsError, Incarnation, Ino, NodeId, ObjectId, SessionId,
-    cluster::*,
-    trash::{TRASH_LABEL, TRASH_LEVEL},
-};
+use fusefs_types::{FsError, Incarnation, Ino, ObjectId, SessionId, cluster::*, trash::TRASH_LABEL};
 
 fn map_of(reply: MasterReply) -> VolumeMap {
     match reply {
@@ -42,7 +37,7 @@ async fn a_volume_is_created_once_and_says_its_redundancy() {
     }
 }
 
-/// Its heartbeats arrive; orders reach it only through another metanode.
+/// Its heartbeats arrive; commands reach it only through another metanode.
 #[tokio::test(start_paused = true)]
 async fn a_metanode_behind_a_cut_wire_gets_its_orders_all_the_same() {
     let rig = Rig::start(&["a", "b", "c"], quick_settings(), None).await;
@@ -71,7 +66,7 @@ async fn what_is_missing_is_said() {
 
 #[tokio::test(start_paused = true)]
 async fn a_half_created_volume_is_never_visible() {
-    // Nodes that registered and send heartbeats but take no orders for a while: creation hangs.
+    // The nodes have registered and send heartbeats, but accept no commands for a while: creation hangs.
     let settings = fusefs_master::MasterSettings { replace_after_ms: 1 << 40, ..quick_settings() };
     let rig = Rig::start(&["a", "b", "c"], settings, None).await;
     rig.store("st").await;
@@ -98,7 +93,7 @@ async fn a_dead_node_is_replaced_during_creation_and_cleaned_when_it_returns() {
     rig.store("st").await;
     rig.until("heartbeats", |r| r.core.leads()).await;
     tokio::time::sleep_until(tokio::time::Instant::now() + std::time::Duration::from_secs(1)).await;
-    // It was alive a moment ago, so it is chosen; then it dies and never takes its order.
+    // It was alive a moment ago, so it is chosen; then it dies and never accepts its command.
     rig.nodes.0.lock().nodes.get_mut("a:7401").unwrap().down = true;
     let v = match rig.call(MasterCall::CreateVolume(spec("vol"))).await {
         Ok(MasterReply::Volume(v)) => v,
@@ -253,13 +248,10 @@ async fn ranges_are_granted_ahead_of_need() {
     assert!(map.generation > 1);
 }
 
-/// They are told again when it changes, and to keep less when files and trash take more than 95 % of the capacity.
+/// They are told again when it changes, and to keep less when writes take files and trash beyond the capacity.
 #[tokio::test(start_paused = true)]
 async fn partitions_hear_for_how_long_they_keep_what_is_removed() {
     let rig = Rig::start(&["a"], quick_settings(), None).await;
-    let node = rig.view(|s| s.node(NodeId(1)).cloned()).unwrap();
-    rig.ok(MasterCall::Register(NodeRecord { feature_level: TRASH_LEVEL, ..node })).await;
-    rig.until("the newest level", |r| r.view(ClusterState::level) == LEVEL).await;
     rig.store("st").await;
     let keeping = |seconds: &str| {
         let labels = vec![(TRASH_LABEL.to_owned(), seconds.to_owned())];
@@ -273,8 +265,14 @@ async fn partitions_hear_for_how_long_they_keep_what_is_removed() {
     let told = |r: &Rig| r.nodes.0.lock().trash.values().copied().collect::<Vec<_>>();
     rig.until("they keep it for a minute", |r| told(r) == [(60_000, u64::MAX); 3]).await;
 
+    // The volume is beyond its capacity, and half of it is removed.
+    for bytes in [(34 << 30, 0), (34 << 30, 20 << 30)] {
+        rig.nodes.0.lock().bytes = bytes;
+        tokio::time::sleep_until(tokio::time::Instant::now() + std::time::Duration::from_secs(10)).await;
+    }
+    assert_eq!(told(&rig), [(60_000, u64::MAX); 3], "no write has needed the room");
     rig.nodes.0.lock().bytes = (40 << 30, 20 << 30);
-    let share = (20 << 30) * 35 / 60;
+    let share = 14 << 30;
     rig.until("they keep less", |r| told(r) == [(60_000, share); 3]).await;
 
     assert_eq!(rig.refused(MasterCall::SetTrash("vol".into(), 59)).await.error, FsError::Invalid);

@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use fusefs_cluster_state::ClusterState;
 use fusefs_master::{
     Core, MasterSettings, Outside, Unreachable,
-    log::{Log, Solo, view},
+    replication::log::{Log, Solo, view},
 };
 use fusefs_types::{
     Clock, FsError, NodeId, ObjectId, PartitionId, ReplicaId, Rng, SessionId,
@@ -82,7 +82,7 @@ pub struct FakeNode {
     pub zone: String,
 }
 
-/// Something that happens instead of an answer.
+/// Something that happens instead of a reply.
 type Event = Arc<dyn Fn() + Send + Sync>;
 
 /// All fake metanodes.
@@ -91,17 +91,17 @@ pub struct Fake {
     pub nodes: BTreeMap<String, FakeNode>,
     pub groups: BTreeMap<PartitionId, FakeGroup>,
     pub raft: FakeRaft,
-    /// Replicas that their group's leader does not hear, although their metanodes live.
+    /// Replicas from which their group's leader receives nothing, although their metanodes are alive.
     pub unheard: BTreeSet<ReplicaId>,
-    /// Orders to change members, as they were sent.
+    /// Commands to change members, as they were sent.
     pub sent: Vec<(String, NodeCall)>,
-    /// Such orders are on their way for ever, but for those to make a replica.
+    /// Such commands stay in flight forever, except for those to make a replica.
     pub holds_orders: bool,
-    /// What happens when so many more of these orders have been sent or executed. The answer is lost then.
+    /// What happens when so many more of these commands have been sent or executed. The reply is lost then.
     pub event: Option<(u32, Event)>,
     /// Level that each other master knows, by address.
     pub masters: BTreeMap<String, u32>,
-    /// What masters that are to join answer, by address.
+    /// The replies of masters that are to join, by address.
     pub joining: BTreeMap<String, MasterMember>,
     pub objects: BTreeMap<PartitionId, BTreeSet<ObjectId>>,
     pub ended: Vec<(PartitionId, SessionId)>,
@@ -110,10 +110,10 @@ pub struct Fake {
     /// Replicas that were started anew.
     pub restarted: usize,
     pub granted: Vec<(PartitionId, fusefs_types::KeyRange)>,
-    /// Orders about the root: partition, owner. The first `refuse_roots` are refused.
+    /// Commands about the root: partition, owner. The first `refuse_roots` are refused.
     pub roots: Vec<(PartitionId, fusefs_types::RootDir)>,
     pub refuse_roots: usize,
-    /// Orders about the trash fail.
+    /// Commands about the trash fail.
     pub refuses_trash: bool,
     /// No partition has a leader.
     pub leaderless: bool,
@@ -121,8 +121,6 @@ pub struct Fake {
     pub credentials: Vec<bytes::Bytes>,
     /// The only cluster token that metanodes take and show; None = they take each, and show that of the rig.
     pub token: Option<ClusterToken>,
-    /// The metanodes do not know secrets with limits.
-    pub earlier: bool,
     /// Feature levels that partitions were raised to. The others have the first one.
     pub levels: BTreeMap<PartitionId, u32>,
     /// For how many milliseconds partitions keep what is removed, and how many bytes of it they were left last.
@@ -185,7 +183,7 @@ impl Fake {
         Ok(NodeReply::Ok)
     }
 
-    fn hand_over(&mut self, p: PartitionId, to: ReplicaId) -> Result<NodeReply, Refusal> {
+    fn transfer_leader(&mut self, p: PartitionId, to: ReplicaId) -> Result<NodeReply, Refusal> {
         let old = self.leader(p);
         let voters: Vec<ReplicaId> = self.groups[&p].voters.iter().flatten().copied().collect();
         let fit = |r: &ReplicaId| Some(*r) != old && self.is_up(*r) && (to.0 == 0 || *r == to);
@@ -215,14 +213,14 @@ impl Fake {
         Ok(NodeReply::Ok)
     }
 
-    /// Executes an order, also one that comes late.
+    /// Executes a command, also one that comes late.
     pub fn serve(&mut self, addr: &str, call: NodeCall) -> Result<NodeReply, Refusal> {
         let group = match &call {
             NodeCall::Command(p, _)
             | NodeCall::ListObjects(p, ..)
             | NodeCall::Members(p)
             | NodeCall::ChangeMembers(p, ..)
-            | NodeCall::HandOver(p, _) => Some(*p),
+            | NodeCall::TransferLeader(p, _) => Some(*p),
             _ => None,
         };
         match group.map(|p| self.leads(addr, p)) {
@@ -242,7 +240,7 @@ impl Fake {
                 return Ok(NodeReply::Members(self.groups[&p].members(leader, &heard)));
             }
             NodeCall::ChangeMembers(p, at, change) => return self.change(p, at, change),
-            NodeCall::HandOver(p, to) => return self.hand_over(p, to),
+            NodeCall::TransferLeader(p, to) => return self.transfer_leader(p, to),
             NodeCall::RecoverReplica(p, old, new, end) => return self.recover(addr, p, (old, new), end),
             NodeCall::RestartReplica(..) => self.restarted += 1,
             NodeCall::DestroyReplica(_, r, node) => {
@@ -328,7 +326,7 @@ impl Outside for FakeNodes {
         call: NodeCall,
     ) -> Result<Result<NodeReply, Refusal>, Unreachable> {
         let changes = matches!(call, NodeCall::ChangeMembers(..));
-        if !changes && !matches!(call, NodeCall::JoinReplica(_) | NodeCall::HandOver(..)) {
+        if !changes && !matches!(call, NodeCall::JoinReplica(_) | NodeCall::TransferLeader(..)) {
             return self.deliver(addr, envelope, call);
         }
         let lost = || Err(Unreachable(format!("{addr}: the answer is lost")));
@@ -340,8 +338,8 @@ impl Outside for FakeNodes {
         if held || self.happens() {
             return lost();
         }
-        let answer = self.deliver(addr, envelope, call);
-        if self.happens() { lost() } else { answer }
+        let reply = self.deliver(addr, envelope, call);
+        if self.happens() { lost() } else { reply }
     }
     async fn reaches(&self, addr: &str) -> bool {
         self.0.lock().nodes.get(addr).is_some_and(|n| !n.down && !n.cut)
@@ -438,7 +436,7 @@ impl Rig {
             host: String::new(),
             capacity: 0,
             memory: 1 << 30,
-            feature_level: 1,
+            feature_level: fusefs_types::ops::FLOOR_LEVEL,
         };
         self.ok(MasterCall::Register(record)).await;
         addr
@@ -514,8 +512,9 @@ pub fn heartbeats(nodes: &FakeNodes) -> Vec<Heartbeat> {
         disk: None,
         addresses: 0,
         sessions: vec![],
-        orders: if fake.earlier { 1 } else { 2 },
+        orders: 3,
         zone: n.zone.clone(),
+        suspended: 0,
         replicas: n
             .replicas
             .values()
@@ -539,7 +538,7 @@ pub fn heartbeats(nodes: &FakeNodes) -> Vec<Heartbeat> {
                 bytes: 1 << 20,
                 received: missing(r).map_or(0, |beats| mib(fake.raft.copy_beats.saturating_sub(beats))),
                 expected: missing(r).map_or(0, |_| mib(fake.raft.copy_beats)),
-                level: fake.levels.get(&r.partition).copied().unwrap_or(1),
+                level: fake.levels.get(&r.partition).copied().unwrap_or(fusefs_types::ops::FLOOR_LEVEL),
                 log: LogEnd { term: 1, index: 100 - n.behind },
                 content: 0,
                 dead_bytes: 0,
@@ -552,7 +551,8 @@ pub fn heartbeats(nodes: &FakeNodes) -> Vec<Heartbeat> {
 }
 
 pub fn envelope(token: Option<&ClusterToken>) -> Envelope {
-    Envelope { credential: token.map(ClusterToken::credential).unwrap_or_default(), ..Envelope::default() }
+    let credential = token.map(ClusterToken::credential).unwrap_or_default();
+    Envelope { credential, feature_level: fusefs_types::ops::FEATURE_LEVEL, ..Envelope::default() }
 }
 
 pub fn memory_store(name: &str) -> StoreRecord {

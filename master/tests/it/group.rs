@@ -1,4 +1,4 @@
-//! Raft groups as the masters see them: who the members are, and how orders change them.
+//! Raft groups as the masters see them: who the members are, and how commands change them.
 
 use fusefs_types::{FsError, ReplicaId, cluster::*};
 use std::collections::BTreeMap;
@@ -15,15 +15,15 @@ pub struct FakeGroup {
     pub leader: ReplicaId,
 }
 
-/// How a group deals with orders.
+/// How a group deals with commands.
 #[derive(Clone, Copy, Default)]
 pub struct FakeRaft {
     /// Heartbeats that it takes to copy a replica.
     pub copy_beats: u32,
     /// The leader dies in the middle of each change: the masters have to order the second half.
     pub halves: bool,
-    /// Planted: orders are taken although they were made for other members.
-    pub late_orders: bool,
+    /// An injected bug: commands are accepted although they were made for other members.
+    pub late_commands: bool,
 }
 
 fn majority(of: &[ReplicaId], up: &dyn Fn(ReplicaId) -> bool) -> bool {
@@ -69,7 +69,7 @@ impl FakeGroup {
         raft: FakeRaft,
         up: &dyn Fn(ReplicaId) -> bool,
     ) -> Result<(), FsError> {
-        if at != self.at && !raft.late_orders {
+        if at != self.at && !raft.late_commands {
             return Err(FsError::Conflict);
         }
         match change {

@@ -9,7 +9,7 @@ use axum::{
     http::{HeaderMap, Request, request::Builder},
 };
 use fusefs_cluster_state::{ClusterState, LEVEL};
-use fusefs_master::{http::router, log::Leadership};
+use fusefs_master::{http::router, replication::log::Leadership};
 use fusefs_types::{
     auth::{AccessRole, ClusterToken, access_words},
     cluster::*,
@@ -41,8 +41,8 @@ impl Answer {
 }
 
 async fn ask(rig: &Rig, request: Builder, body: String) -> Answer {
-    let answer = router(rig.core.clone()).call(request.body(Body::from(body)).unwrap()).await.unwrap();
-    let (head, body) = answer.into_parts();
+    let reply = router(rig.core.clone()).call(request.body(Body::from(body)).unwrap()).await.unwrap();
+    let (head, body) = reply.into_parts();
     let body = String::from_utf8(to_bytes(body, usize::MAX).await.unwrap().to_vec()).unwrap();
     Answer { status: head.status.as_u16(), head: head.headers, body }
 }
@@ -95,11 +95,11 @@ async fn a_browser_without_a_valid_cookie_sees_nothing_but_the_form() {
     assert!(get(&rig, "/ui", good).await.body.contains("id=\"volumes\""));
     for cookie in ["", good] {
         for path in ["/ui", "/ui/page.js", "/ui/page.css", "/ui/data"] {
-            let answer = get(&rig, path, cookie).await;
-            let policy = answer.head("content-security-policy");
+            let reply = get(&rig, path, cookie).await;
+            let policy = reply.head("content-security-policy");
             assert!(policy.starts_with("default-src 'none'; script-src 'self'; style-src 'self';"), "{path}: {policy}");
             assert!(policy.contains("frame-ancestors 'none'") && !policy.contains("unsafe"), "{path}: {policy}");
-            assert_eq!((answer.head("x-content-type-options"), answer.head("cache-control")), ("nosniff", "no-store"));
+            assert_eq!((reply.head("x-content-type-options"), reply.head("cache-control")), ("nosniff", "no-store"));
         }
     }
 }
@@ -165,20 +165,21 @@ async fn the_page_says_what_status_says_and_names_stay_texts() {
     for mount in 0..MOUNTS_SHOWN as u128 + 10 {
         rig.session("vol", 1000 + mount).await;
     }
-    let fault = |key: &str, text: &str| Fault { key: key.into(), subject: ODD.into(), text: text.into(), for_ms: 0 };
+    let fault =
+        |key: &str, text: &str| Fault { key: key.into(), subject: ODD.into(), text: text.into(), for_ms: 0, job: None };
     let faults = vec![fault("other", "it is slow"), fault("waits", "operations wait (3)")];
     rig.ok(MasterCall::RenewSession(waiting.session, waiting.token, faults)).await;
     rig.nodes.0.lock().nodes.values_mut().for_each(|n| n.faults = vec![fault("disk", "its disk is sick")]);
     later(Duration::from_secs(2)).await; // until its next heartbeat
 
     let cookie = log_in(&rig, "10.0.0.1:1", TOKEN).await.cookie().to_owned();
-    let answer = get(&rig, "/ui/data", &cookie).await;
-    assert_eq!(answer.head("content-type"), "application/json");
-    let data: Value = serde_json::from_str(&answer.body).unwrap();
+    let reply = get(&rig, "/ui/data", &cookie).await;
+    assert_eq!(reply.head("content-type"), "application/json");
+    let data: Value = serde_json::from_str(&reply.body).unwrap();
     let MasterReply::Info(info) = rig.ok(MasterCall::Info).await else { panic!("no info") };
     assert_eq!((data["summary"].as_str(), &data["condition"]), (Some(&*info.verdict().sentence), &"waiting".into()));
     let problems: Vec<&str> = data["problems"].as_array().unwrap().iter().map(|p| p.as_str().unwrap()).collect();
-    assert_eq!(problems, info.problems);
+    assert_eq!(problems, info.problem_lines());
     assert!(problems.iter().any(|p| p.contains("its disk is sick")), "{problems:?}");
     assert_eq!(data["volumes"][0]["redundancy"].as_str(), Some(&*info.volumes[0].redundancy));
 

@@ -1,4 +1,4 @@
-//! The service on real ports: three masters with raft, metanodes behind gRPC, HTTP for people.
+//! The service on real ports: three masters with raft, metanodes behind gRPC, HTTP for users.
 
 use crate::fake::*;
 use fusefs_master::{MasterSettings, Outside, Server, ServerComponents, StartError};
@@ -112,8 +112,8 @@ async fn ask(addr: &str, call: MasterCall) -> Option<Result<MasterReply, MasterR
     let mut client = MasterClient::connect(format!("http://{addr}")).await.ok()?;
     let token = ClusterToken::new(TOKEN.as_bytes()).unwrap();
     let envelope = ops::Envelope { deadline_ms: 15_000, ..envelope(Some(&token)) };
-    let answer = client.call(convert::master::request(&envelope, &call, 0)).await.ok()?.into_inner();
-    Some(convert::master::from_response(answer).unwrap())
+    let reply = client.call(convert::master::request(&envelope, &call, 0)).await.ok()?.into_inner();
+    Some(convert::master::from_response(reply).unwrap())
 }
 
 async fn ok(addr: &str, call: MasterCall) -> MasterReply {
@@ -135,7 +135,7 @@ impl metanode_server::Metanode for Rpc {
     async fn read(&self, _: Request<pb::ReadRequest>) -> Result<Response<pb::ReadResponse>, Status> {
         Err(Status::unimplemented("read"))
     }
-    async fn answered(&self, _: Request<pb::AnsweredRequest>) -> Result<Response<pb::AnsweredResponse>, Status> {
+    async fn answered(&self, _: Request<pb::WriteBehindRequest>) -> Result<Response<pb::WriteBehindResponse>, Status> {
         Err(Status::unimplemented("answered"))
     }
     async fn node(&self, request: Request<pb::NodeRequest>) -> Result<Response<pb::NodeResponse>, Status> {
@@ -165,7 +165,7 @@ impl metanode_server::Metanode for Rpc {
     }
 }
 
-/// Three metanodes that register and send heartbeats to whichever master answers.
+/// Three metanodes that register and send heartbeats to whichever master responds.
 async fn metanodes(masters: Vec<String>) -> Arc<FakeNodes> {
     let nodes = Arc::new(FakeNodes::default());
     nodes.0.lock().inos_left = 1 << 40;
@@ -177,7 +177,14 @@ async fn metanodes(masters: Vec<String>) -> Arc<FakeNodes> {
         let serving = tonic::transport::Server::builder().accept_http1(true).add_service(service);
         tokio::spawn(serving.serve_with_incoming(TcpListenerStream::new(listener)));
         let host = format!("host{id}");
-        let record = NodeRecord { id: NodeId(id), addr, host, capacity: 0, memory: 0, feature_level: 1 };
+        let record = NodeRecord {
+            id: NodeId(id),
+            addr,
+            host,
+            capacity: 0,
+            memory: 0,
+            feature_level: fusefs_types::ops::FLOOR_LEVEL,
+        };
         ok(&masters[id as usize - 1], MasterCall::Register(record)).await;
     }
     let all = nodes.clone();
@@ -214,7 +221,7 @@ async fn leader(addr: &str) -> String {
     }
 }
 
-/// Sends a request with these lines in its head, and returns the whole answer.
+/// Sends a request with these lines in its head, and returns the whole response.
 pub async fn exchange(addr: &str, method: &str, path: &str, lines: &str, body: &str) -> String {
     let mut stream = tokio::net::TcpStream::connect(addr).await.unwrap();
     let length = body.len();
@@ -222,16 +229,16 @@ pub async fn exchange(addr: &str, method: &str, path: &str, lines: &str, body: &
         "{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{lines}Content-Length: {length}\r\n\r\n{body}"
     );
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    answer
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply).await.unwrap();
+    reply
 }
 
 pub async fn http(addr: &str, method: &str, path: &str, token: Option<&str>, body: &str) -> (u16, String) {
     let auth = token.map(|t| format!("Authorization: Bearer {t}\r\n")).unwrap_or_default();
-    let answer = exchange(addr, method, path, &auth, body).await;
-    let status = answer.split(' ').nth(1).unwrap().parse().unwrap();
-    (status, answer.split_once("\r\n\r\n").map(|(_, b)| b.to_owned()).unwrap_or_default())
+    let reply = exchange(addr, method, path, &auth, body).await;
+    let status = reply.split(' ').nth(1).unwrap().parse().unwrap();
+    (status, reply.split_once("\r\n\r\n").map(|(_, b)| b.to_owned()).unwrap_or_default())
 }
 
 #[test]
@@ -301,7 +308,7 @@ fn a_master_that_is_stopped_in_order_has_another_one_lead_first() {
         shortest = shortest.min(began.elapsed());
         masters[leading] = Master::start(&peers, leading, dir.path());
     }
-    // The others miss a master that dies only after 600 ms. One quick answer is proof, whatever else the machine does.
+    // The others miss a master that dies only after 600 ms. One quick reply is proof, whatever else the machine does.
     assert!(shortest < Duration::from_millis(400), "no master led before the old one had ended: {shortest:?}");
 }
 
@@ -315,12 +322,12 @@ fn two_of_three_masters_gone_is_said_within_the_deadline() {
     masters[1].kill();
     masters[2].kill();
     let began = Instant::now();
-    let answer = runtime.block_on(ask(&peers[0], MasterCall::CreateVolume(spec("vol"))));
-    let refusal = answer.expect("the living master answers").unwrap_err();
+    let reply = runtime.block_on(ask(&peers[0], MasterCall::CreateVolume(spec("vol"))));
+    let refusal = reply.expect("the living master answers").unwrap_err();
     assert!(began.elapsed() < Duration::from_secs(15));
     assert_eq!(refusal.error, FsError::Unavailable);
     assert!(refusal.message.contains("no quorum") && refusal.message.contains(&peers[2]), "{refusal:?}");
-    // Clients that wait for an answer hear it at once.
+    // Clients that wait for a reply receive it at once.
     let MasterReply::Faults(own, _) = runtime.block_on(ok(&peers[0], MasterCall::OwnFaults)) else { panic!() };
     let told = own.iter().find(|fault| fault.key == NO_QUORUM);
     assert!(told.is_some_and(|fault| peers[1..].iter().all(|peer| fault.text.contains(peer))), "{own:?}");
@@ -328,7 +335,7 @@ fn two_of_three_masters_gone_is_said_within_the_deadline() {
 
 /// Checks: SEMANTICS authentication.
 #[test]
-fn people_use_http_and_strangers_get_nothing() {
+fn people_use_http_and_unauthenticated_callers_get_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let peers = free_ports(1);
     let _master = Master::start(&peers, 0, dir.path());
@@ -401,8 +408,8 @@ fn people_use_http_and_strangers_get_nothing() {
             ("{\"nam\":\"vol\"}", 400, "unknown field"),
             ("nonsense", 400, "request body"),
         ] {
-            let (status, answer) = http(addr, "POST", "/v1/volumes", t, body).await;
-            assert!(status == code && answer.contains(text), "{body}: {status} {answer}");
+            let (status, reply) = http(addr, "POST", "/v1/volumes", t, body).await;
+            assert!(status == code && reply.contains(text), "{body}: {status} {reply}");
         }
         let (status, body) = http(addr, "POST", "/v1/volumes/vol/expand", t, "{\"capacity\":50000000}").await;
         assert!(status == 200 && body.contains("\"capacity\":50000000"), "{status} {body}");
@@ -439,7 +446,8 @@ fn people_use_http_and_strangers_get_nothing() {
         };
         let (status, body) = http(addr, "GET", "/v1/sessions?volume=vol", t, "").await;
         assert!(status == 200 && body.contains(&g.session.to_string()), "{status} {body}");
-        let waits = Fault { key: "waits".into(), subject: "partition 3".into(), text: "it waits".into(), for_ms: 0 };
+        let waits =
+            Fault { key: "waits".into(), subject: "partition 3".into(), text: "it waits".into(), for_ms: 0, job: None };
         ok(addr, MasterCall::RenewSession(g.session, g.token, vec![waits])).await;
         let (_, metrics) = http(addr, "GET", "/metrics", t, "").await;
         assert!(metrics.contains("fusefs_client_problems{key=\"waits\"} 1"), "{metrics}");
@@ -504,7 +512,7 @@ fn administrative_calls_are_in_the_audit_log_and_monitoring_has_a_token_of_its_o
     });
 }
 
-/// Neither raft nor a map watch is open to strangers.
+/// Neither raft nor a map watch is open to unauthenticated clients.
 async fn strangers_on_grpc(addr: &str) {
     let mut raft = PeerClient::connect(format!("http://{addr}")).await.unwrap();
     let refused = raft.talk(tokio_stream::iter(vec![PeerFrame { id: 0, body: None }])).await;

@@ -53,7 +53,8 @@ impl LoadedPoint {
         let one = |image: PartitionImage| async move {
             let medium = scratch.map_or(Medium::Memory, |dir| Medium::Dir(dir.join(image.partition.to_string())));
             let blobs = BlobStore::open(medium, SEGMENT_BYTES);
-            let state = load(store, (family, image), blobs.map_err(|e| e.to_string())?, false).await?;
+            let state =
+                load(store, (family, image), blobs.map_err(|e| e.to_string())?, false).await.map_err(|why| why.text)?;
             let rebirth = Rebirth { partitions: vec![(image.partition, image.partition)], ..Rebirth::default() };
             aside(false, move || state.into_machine(&rebirth).map_err(|e| e.to_string())).await?
         };
@@ -67,7 +68,7 @@ impl LoadedPoint {
         Ok(point)
     }
 
-    /// Answers a read RPC.
+    /// Serves a read RPC.
     pub fn read(&self, read: &Read) -> FsResult<ReadReply> {
         match *read {
             // Nothing is removed here, so open files need no record.
@@ -104,7 +105,7 @@ impl LoadedPoint {
     }
 
     fn perform(&mut self, coordinator: usize, work: Work) -> FsResult<()> {
-        let (answer, seen) = match work {
+        let (reply, seen) = match work {
             Work::SendTxn(message) => self.deliver(message, self.machines[coordinator].partition()?.last())?,
             Work::CheckAncestry { txn, moves } => {
                 let below = moves.iter().map(|(moved, parent)| self.is_below(*moved, *parent));
@@ -112,7 +113,7 @@ impl LoadedPoint {
             }
             _ => return Ok(()),
         };
-        self.machines[coordinator].apply_detached(answer, seen).map(drop)
+        self.machines[coordinator].apply_detached(reply, seen).map(drop)
     }
 
     /// The command that records the participant's reply, and the participant's stamp.
@@ -123,12 +124,12 @@ impl LoadedPoint {
             InternalReply::Part(reply) => reply,
             _ => PartReply::default(),
         });
-        let answer = match result {
+        let response = match result {
             Err(e) if e != FsError::Conflict && e.code() >= 1000 => return Err(e),
             result if decides => Internal::TxnPrepared { txn, part, result },
             result => Internal::TxnFinished { txn, part, reply: result? },
         };
-        Ok((answer, self.machines[at].partition()?.last()))
+        Ok((response, self.machines[at].partition()?.last()))
     }
 
     fn is_below(&self, top: Ino, mut dir: Ino) -> FsResult<bool> {

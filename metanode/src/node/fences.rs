@@ -1,4 +1,4 @@
-//! What has ended while no process was here to hear of it: sessions (PROTOCOL 14), and replicas whose partitions were
+//! Learns what has ended while no process was running here: sessions (PROTOCOL 14), and replicas whose partitions were
 //! recovered without them. The masters know both.
 
 use super::Metanode;
@@ -22,13 +22,13 @@ use tokio::time::{Instant, sleep_until};
 /// How long a metanode that starts waits for the masters. It serves without them: mounts go on while masters are away.
 const MASTERS_PATIENCE: Duration = Duration::from_secs(2);
 /// Volumes that it asks about at once.
-const QUESTIONS_MAX: usize = 16;
+const QUERIES_MAX: usize = 16;
 
 impl Metanode {
-    /// Learns which sessions were ended while this process was not there to hear of it.
+    /// Learns which sessions were ended while this process was not there to be notified.
     pub(crate) async fn learn_fences(&self) {
         let volumes: BTreeSet<VolumeId> = self.all().iter().map(|r| r.volume).collect();
-        let asking = stream::iter(volumes).for_each_concurrent(QUESTIONS_MAX, |v| async move {
+        let asking = stream::iter(volumes).for_each_concurrent(QUERIES_MAX, |v| async move {
             tokio::join!(self.learn_fences_of(v), self.drop_outlived(v));
         });
         if tokio::time::timeout(MASTERS_PATIENCE, asking).await.is_err() {
@@ -45,12 +45,12 @@ impl Metanode {
             (Some(volume), join_all(calls.map(|call| self.master(call))).await)
         };
         let volumes: BTreeSet<VolumeId> = groups.iter().filter_map(volume_of).collect();
-        let asking = stream::iter(volumes).map(ask).buffered(QUESTIONS_MAX);
-        let answers: BTreeMap<_, _> = asking.take_until(sleep_until(Instant::now() + MASTERS_PATIENCE)).collect().await;
+        let asking = stream::iter(volumes).map(ask).buffered(QUERIES_MAX);
+        let replies: BTreeMap<_, _> = asking.take_until(sleep_until(Instant::now() + MASTERS_PATIENCE)).collect().await;
         for group in groups {
             let (id, mut ended, mut is_left_out) = (group.spec().group, Vec::new(), false);
-            for answer in answers.get(&volume_of(&group)).into_iter().flatten().flatten() {
-                match answer {
+            for reply in replies.get(&volume_of(&group)).into_iter().flatten().flatten() {
+                match reply {
                     MasterReply::Sessions(all) => {
                         ended.extend(all.iter().filter(|s| s.ending && s.attached.contains(&id)).map(|s| s.session));
                     }
@@ -68,15 +68,17 @@ impl Metanode {
         }
     }
 
-    /// The same for a replica that joins, and has no vote yet. False: no master has answered, and it must not get one.
+    /// Learns the ended sessions for a replica that joins, and has no vote yet. False: no master has replied, and the
+    /// replica must not get a vote.
     pub(crate) async fn learn_fences_to_join(&self, volume: VolumeId) -> bool {
         tokio::time::timeout(MASTERS_PATIENCE, self.learn_fences_of(volume)).await.unwrap_or(false)
     }
 
-    /// Whether a master has answered.
+    /// Returns whether a master has replied.
     async fn learn_fences_of(&self, volume: VolumeId) -> bool {
         match self.master(MasterCall::ListSessions(volume)).await {
             Ok(MasterReply::Sessions(sessions)) => {
+                sessions.iter().filter(|s| s.is_suspended()).for_each(|s| self.sessions.suspend(s.session));
                 for s in sessions.iter().filter(|s| s.ending) {
                     s.attached.iter().filter_map(|p| self.replica(*p)).for_each(|replica| replica.fence(s.session));
                 }
@@ -90,8 +92,8 @@ impl Metanode {
         }
     }
 
-    /// The same for a replica that is to go on alone. It may lack the end of a session that the masters have forgotten
-    /// since: all that they do not know is refused. False: no master has answered.
+    /// Learns the ended sessions for a replica that is to go on alone. It may lack the end of a session that the
+    /// masters have forgotten since, so all sessions that they do not know are refused. False: no master has replied.
     pub(crate) async fn learn_lost_fences(&self, replica: &Replica) -> bool {
         // First these: the masters know a session before it is attached.
         let attached = replica.group.read(|m| m.partition().map(|p| p.attached()).unwrap_or_default());
@@ -106,7 +108,7 @@ impl Metanode {
 
     /// Takes replicas out of service whose partitions were recovered without them. If several return at once, they may
     /// elect a leader, and clients with an old map would ask it. The masters have them destroyed next. False: no master
-    /// has answered.
+    /// has replied.
     pub(crate) async fn drop_outlived(&self, volume: VolumeId) -> bool {
         let Ok(MasterReply::Map(map)) = self.master(MasterCall::GetMap(volume)).await else { return false };
         for p in &map.partitions {

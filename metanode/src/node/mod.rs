@@ -5,10 +5,11 @@ mod fences;
 pub(crate) mod packing;
 mod partitions;
 mod parts;
-mod people;
 pub(crate) mod relay;
 mod sessions;
 pub(crate) mod stores;
+mod takeovers;
+mod token_cache;
 pub(crate) mod transfers;
 
 use crate::{
@@ -109,6 +110,7 @@ pub struct Metanode {
     pub(crate) staging: Staging,
     pub(crate) advice: Advice,
     pub(crate) stores: stores::VolumeStores,
+    pub(crate) takeovers: takeovers::Takeovers,
     pub(crate) packing: packing::NodePacking,
     /// Images that are being uploaded or loaded.
     pub(crate) images: transfers::ImageTransfers,
@@ -116,11 +118,11 @@ pub struct Metanode {
     /// Those of clients that have arrived here.
     pub(crate) rpcs: fusefs_meta_client::RpcCounters,
     pub(crate) sessions: sessions::NodeSessions,
-    /// Turns of questions that count trees.
+    /// Permits for queries that count trees.
     pub(crate) counting: tokio::sync::Semaphore,
     /// Directories to which sessions are confined.
     parts: parts::Parts,
-    people: people::People,
+    token_cache: token_cache::TokenCache,
     /// What is wrong with this node, as far as it knows: the same list as its raft host's.
     pub(crate) problems: Problems,
     pub(crate) jobs: JobBoard,
@@ -141,7 +143,7 @@ const LOG_CACHE_PART: u64 = 128;
 fn host_settings(settings: &MetanodeSettings, identity: &NodeIdentity, timers: Timers) -> HostSettings {
     let mut raft = HostSettings::new(identity.cluster, identity.node);
     raft.timers = timers;
-    raft.planted = settings.planted.raft.into();
+    raft.injected = settings.injected.raft.into();
     raft.segment_bytes = settings.log_segment_bytes;
     if let Ok(part @ 1..) = usize::try_from(settings.memory / LOG_CACHE_PART) {
         raft.cache_bytes = raft.cache_bytes.min(part);
@@ -177,7 +179,7 @@ impl Metanode {
             };
             let node = Arc::new(Metanode {
                 jobs: JobBoard::new(clock.clone(), problems.clone()),
-                staging: Staging::new(settings.planted.staged_max),
+                staging: Staging::new(settings.injected.staged_max),
                 settings,
                 identity,
                 host,
@@ -196,6 +198,7 @@ impl Metanode {
                 room: Room::default(),
                 advice: Advice::default(),
                 stores: stores::VolumeStores::new(components.store),
+                takeovers: Default::default(),
                 packing: packing::NodePacking::default(),
                 images: Default::default(),
                 events: Events::default(),
@@ -203,7 +206,7 @@ impl Metanode {
                 sessions: sessions::NodeSessions::default(),
                 counting: tokio::sync::Semaphore::new(COUNTING_MAX),
                 parts: parts::Parts::default(),
-                people: people::People::default(),
+                token_cache: token_cache::TokenCache::default(),
                 problems,
                 tasks: TaskTracker::new(),
                 blob_dir: components.blob_dir,
@@ -236,7 +239,7 @@ impl Metanode {
         };
         let shared = self.views.lock().get(&(spec.group, spec.replica)).cloned();
         let Some(shared) = shared else { return };
-        let binary = fusefs_meta_state::LEVEL + self.settings.planted.newer;
+        let binary = fusefs_meta_state::LEVEL + self.settings.injected.newer;
         let replica = Arc::new(Replica::new(group, label.volume(), shared, self.clock.clone(), binary, &self.settings));
         ended.iter().for_each(|session| replica.fence(*session));
         self.groups.write().insert(spec.group, replica.clone());
@@ -347,6 +350,9 @@ impl Metanode {
         if envelope.cluster.0 != 0 && envelope.cluster != self.identity.cluster {
             return Err(FsError::WrongCluster);
         }
+        if matches!(principal, Principal::Session(session, _) if self.sessions.is_suspended(session)) {
+            return Err(FsError::Unauthenticated);
+        }
         if envelope.feature_level > LEVEL {
             tracing::debug!(level = envelope.feature_level, "request of a newer binary");
         }
@@ -382,10 +388,12 @@ impl Metanode {
         self.marks.get(volume).map_or(Hlc(0), |marks| marks.seen())
     }
 
-    /// Feature level that each partition of a volume here has at least, 0 = there is none.
+    /// Feature level that each partition of a volume has at least when it serves here, 0 = there is none.
     pub fn level(&self, volume: VolumeId) -> u32 {
         let lowest = || self.groups.read().values().filter(|r| r.volume == volume).map(|r| r.shared.level()).min();
-        self.marks.get(volume).map_or(0, |marks| marks.level(|| lowest().unwrap_or_default()))
+        self.marks
+            .get(volume)
+            .map_or(0, |marks| marks.level(|| lowest().map_or(0, |level| level.max(fusefs_types::ops::FLOOR_LEVEL))))
     }
 
     /// Generation of the newest partition map known here.
@@ -442,12 +450,12 @@ fn machine_maker(
     views: Views,
     marks: Arc<AllMarks>,
 ) -> MakeMachine<PartitionMachine> {
-    let (bytes, faults) = (settings.blob_segment_bytes, settings.planted.state);
+    let (bytes, faults) = (settings.blob_segment_bytes, settings.injected.state);
     Arc::new(move |spec: &GroupSpec| {
         let volume = Label::decode(&spec.label).map(|label| marks.join(label.volume())).unwrap_or_default();
         let new = || Arc::new(ReplicaShared::new(volume));
         let shared = views.lock().entry((spec.group, spec.replica)).or_insert_with(new).clone();
-        PartitionMachine::new(spec, medium(blob_dir.as_ref(), spec), bytes, shared).plant(faults)
+        PartitionMachine::new(spec, medium(blob_dir.as_ref(), spec), bytes, shared).inject(faults)
     })
 }
 

@@ -1,17 +1,17 @@
-//! Other partitions: finds the owner of a key wherever it is, sends it steps of transactions and questions, and notes
-//! which of them can be reached.
+//! Other partitions: finds the owner of a key wherever it is, sends it transaction steps and queries, and notes which
+//! partitions can be reached.
 
 use super::Metanode;
 use crate::{outside::maps::candidates, replica::Replica};
 use fusefs_types::{
     FsError, FsResult, Hlc, Ino, PartitionId, RangeKey, Token, VolumeId,
     cluster::PartitionInfo,
-    ops::{Envelope, Read, ReadReply, Refusal, Write},
+    ops::{Envelope, Read, ReadReply, Refusal},
     txn::{PartReply, TxnMessage},
 };
 use std::{sync::Arc, time::Duration};
 
-/// Longest wait for the answer to a question that is asked only to see whether one comes.
+/// Longest wait for the reply to a query that is sent only to see whether a reply comes.
 const ASK: Duration = Duration::from_millis(500);
 /// Tries before a call that reaches no leader gives up; its caller tries again.
 const TRIES: usize = 8;
@@ -32,7 +32,7 @@ fn is_elsewhere(e: FsError) -> bool {
 
 impl Metanode {
     /// Delivers a step to the owner of its key. Err(Unavailable): no leader could be reached, try again; any other
-    /// error is the participant's answer. An answer comes with the participant's stamp. `token`: of the message's
+    /// error is the participant's reply. A reply comes with the participant's stamp. `token`: of the message's
     /// session, if the participant may have to attach it.
     pub(crate) async fn deliver(
         self: &Arc<Self>,
@@ -41,13 +41,13 @@ impl Metanode {
         message: TxnMessage,
         token: Token,
     ) -> FsResult<(PartReply, Hlc)> {
-        let mut doors = Doors::new(volume, message.route());
+        let mut targets = Targets::new(volume, message.route());
         for _ in 0..TRIES {
-            let result = match doors.next(self).await {
-                Some(Door::Local(replica)) => {
+            let result = match targets.next(self).await {
+                Some(Target::Local(replica)) => {
                     self.step(&replica, &message, seen, token).await.map(|reply| (reply, replica.shared.last()))
                 }
-                Some(Door::Remote(addr)) => {
+                Some(Target::Remote(addr)) => {
                     let (to, envelope) =
                         self.way(addr, message.route(), Envelope { token, ..self.envelope(volume, seen) });
                     self.outside.peer(&to, envelope, &message).await
@@ -56,7 +56,7 @@ impl Metanode {
             };
             match result {
                 Ok(reply) => return Ok(reply),
-                Err(r) if is_elsewhere(r.error) => doors.refused(self, &r).await,
+                Err(r) if is_elsewhere(r.error) => targets.refused(self, &r).await,
                 Err(r) => return Err(r.error),
             }
         }
@@ -64,7 +64,7 @@ impl Metanode {
         Err(FsError::Unavailable)
     }
 
-    /// Asks the owner of a key a question.
+    /// Sends a query to the owner of a key.
     pub(crate) async fn ask(self: &Arc<Self>, volume: VolumeId, read: &Read) -> FsResult<ReadReply> {
         self.ask_as(volume, &Envelope::default(), read).await
     }
@@ -76,13 +76,13 @@ impl Metanode {
         asker: &Envelope,
         read: &Read,
     ) -> FsResult<ReadReply> {
-        let mut doors = Doors::new(volume, read.route());
+        let mut targets = Targets::new(volume, read.route());
         let Envelope { session, token, order, .. } = *asker;
         for _ in 0..TRIES {
             let envelope = Envelope { session, token, order, ..self.envelope(volume, Hlc(0)) };
-            let result = match doors.next(self).await {
-                Some(Door::Local(_)) => self.read(envelope, PartitionId(0), read.clone()).await,
-                Some(Door::Remote(addr)) => {
+            let result = match targets.next(self).await {
+                Some(Target::Local(_)) => self.read(envelope, PartitionId(0), read.clone()).await,
+                Some(Target::Remote(addr)) => {
                     let (to, envelope) = self.way(addr, read.route(), envelope);
                     self.outside.read(&to, envelope, read).await
                 }
@@ -90,34 +90,14 @@ impl Metanode {
             };
             match result {
                 Ok(reply) => return Ok(reply),
-                Err(r) if is_elsewhere(r.error) => doors.refused(self, &r).await,
+                Err(r) if is_elsewhere(r.error) => targets.refused(self, &r).await,
                 Err(r) => return Err(r.error),
             }
         }
         Err(FsError::Unavailable)
     }
 
-    /// Sends a client's mutation, with its envelope, to the owner of its key.
-    pub(crate) async fn write_for(self: &Arc<Self>, envelope: &Envelope, write: &Write) -> FsResult<()> {
-        let mut doors = Doors::new(envelope.volume, write.route());
-        for _ in 0..TRIES {
-            let result = match doors.next(self).await {
-                Some(Door::Local(_)) => self.write(envelope.clone(), write.clone()).await,
-                Some(Door::Remote(addr)) => {
-                    let (to, envelope) = self.way(addr, write.route(), envelope.clone());
-                    self.outside.pass_write(&to, envelope, write).await.result
-                }
-                None => Err(FsError::Unavailable.into()),
-            };
-            match result {
-                Err(r) if is_elsewhere(r.error) => doors.refused(self, &r).await,
-                done => return done.map(drop).map_err(|r| r.error),
-            }
-        }
-        Err(FsError::Unavailable)
-    }
-
-    /// Whether a partition can be reached. Costs a question of at most [`ASK`], unless it was asked a moment ago.
+    /// Whether a partition can be reached. Costs a query of at most [`ASK`], unless it was queried a moment ago.
     /// If it fails after it was logged as the target of a create, that create waits for it.
     pub(crate) async fn reachable(self: &Arc<Self>, partition: &PartitionInfo, key: RangeKey) -> bool {
         let up = partition.members.iter().filter(|m| self.host.node_alive(m.node)).count();
@@ -127,7 +107,7 @@ impl Metanode {
         if let Some(alive) = self.health.known(partition.id) {
             return alive;
         }
-        // The inode need not exist: that it does not is an answer, too.
+        // The inode need not exist: a reply that says so counts, too.
         let read = Read::GetAttr { ino: Ino(key.ino.0.max(1)) };
         let asked = tokio::time::timeout(ASK, self.ask(partition.volume, &read)).await;
         let alive = matches!(asked, Ok(Ok(_))) || matches!(asked, Ok(Err(e)) if e != FsError::Unavailable);
@@ -143,33 +123,33 @@ impl Metanode {
     }
 }
 
-enum Door {
+enum Target {
     Local(Arc<Replica>),
     Remote(String),
 }
 
 /// Where to knock for a key: a local leader, the hint of the last refusal, then the members of the map in turn.
-struct Doors {
+struct Targets {
     volume: VolumeId,
     key: RangeKey,
     hint: Option<String>,
     turn: usize,
 }
 
-impl Doors {
-    fn new(volume: VolumeId, key: RangeKey) -> Doors {
-        Doors { volume, key, hint: None, turn: 0 }
+impl Targets {
+    fn new(volume: VolumeId, key: RangeKey) -> Targets {
+        Targets { volume, key, hint: None, turn: 0 }
     }
 
-    async fn next(&mut self, node: &Arc<Metanode>) -> Option<Door> {
+    async fn next(&mut self, node: &Arc<Metanode>) -> Option<Target> {
         if let Some(replica) = node.local(self.volume, self.key) {
             match replica.lead() {
-                Ok(_) => return Some(Door::Local(replica)),
+                Ok(_) => return Some(Target::Local(replica)),
                 Err(r) => self.hint = self.hint.take().or(r.leader),
             }
         }
         if let Some(addr) = self.hint.take() {
-            return Some(Door::Remote(addr));
+            return Some(Target::Remote(addr));
         }
         let mut owner = node.maps.owner(self.volume, self.key);
         if owner.is_none() {
@@ -179,7 +159,7 @@ impl Doors {
         let addrs = candidates(&owner?);
         let addr = addrs.get(self.turn % addrs.len().max(1))?.clone();
         self.turn += 1;
-        Some(Door::Remote(addr))
+        Some(Target::Remote(addr))
     }
 
     async fn refused(&mut self, node: &Arc<Metanode>, refusal: &Refusal) {

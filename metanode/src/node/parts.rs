@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 
 /// How long the directories above a part are taken for the same: other clients may rename them.
 const FRESH: Duration = Duration::from_secs(5);
-/// How long a request waits for them the first time. Without an answer it meets only the root, and so do the next ones
+/// How long a request waits for them the first time. Without a reply it meets only the root, and so do the next ones
 /// until a later look finds them.
 const PATIENCE: Duration = Duration::from_millis(500);
 /// Most parts that are remembered. Beyond it they are looked up again.

@@ -1,4 +1,4 @@
-//! Ways around cut wires, always with one hop: what this node passes on for others, and which metanode passes on what
+//! Routes around broken links, always with one hop: what this node relays for others, and which metanode relays what
 //! this one sends.
 
 use super::Metanode;
@@ -20,7 +20,7 @@ pub(crate) fn may_ask_masters(tokens: &ClusterTokens, asker: &Envelope) -> Resul
         return Ok(());
     }
     let message = auth::refusal("this metanode", &asker.credential);
-    Err(MasterRefusal { error: FsError::Unauthenticated, message, leader: None })
+    Err(MasterRefusal { error: FsError::Unauthenticated, message, leader: None, cause: None })
 }
 
 impl Metanode {

@@ -9,7 +9,7 @@ use fusefs_data_path::object::{
 };
 use fusefs_jobs::{JobResult, Setback};
 use fusefs_types::{
-    Clock, FsError, ObjectId, VolumeId,
+    Clock, Failure, FsError, ObjectId, StoreFault, StoreId, VolumeId,
     cluster::{MasterCall, MasterReply, StoreCredentials, StoreKind, StoreRecord, StoreSse},
 };
 use parking_lot::Mutex;
@@ -19,26 +19,34 @@ use std::{
     time::Duration,
 };
 
-/// While a question is under way, and after one without an answer, the masters are not asked again for so long. Each
+/// While a query is in flight, and after one without a reply, the masters are not asked again for this long. Each
 /// partition of a volume would ask.
 const UNHEARD_NS: u64 = 5_000_000_000;
-/// How long such a question may take.
+/// How long such a query may take.
 pub(crate) const WORD_MAX: Duration = Duration::from_secs(1);
 
 /// The stores of the volumes that have a replica here.
 pub(crate) struct VolumeStores {
     open: Mutex<BTreeMap<VolumeId, Arc<dyn ObjectStore>>>,
+    /// Which store each volume is on, for reports.
+    ids: Mutex<BTreeMap<VolumeId, StoreId>>,
     /// See [`super::MetanodeComponents::store`].
     only: Option<Arc<dyn ObjectStore>>,
-    /// When the masters were asked last whether this node's replicas may delete objects (boot ns), and their answer.
+    /// When the masters were last asked whether this node's replicas may delete objects (boot ns), and their reply.
     counted: Mutex<BTreeMap<VolumeId, (u64, bool)>>,
-    /// Endpoint, addressing style and encryption with which the marker was checked last.
-    checked: Mutex<BTreeMap<VolumeId, (String, bool, StoreSse)>>,
+    /// Upload tag and encryption with which the marker was checked last.
+    checked: Mutex<BTreeMap<VolumeId, (String, StoreSse)>>,
 }
 
 impl VolumeStores {
     pub(crate) fn new(only: Option<Arc<dyn ObjectStore>>) -> VolumeStores {
-        VolumeStores { open: Mutex::default(), only, counted: Mutex::default(), checked: Mutex::default() }
+        let (open, ids, counted, checked) = Default::default();
+        VolumeStores { open, ids, only, counted, checked }
+    }
+
+    /// Whether all volumes use one store that no master has named.
+    pub(crate) fn is_simulated(&self) -> bool {
+        self.only.is_some()
     }
 
     fn get(&self, volume: VolumeId) -> Option<Arc<dyn ObjectStore>> {
@@ -56,7 +64,7 @@ impl VolumeStores {
 
     /// Closes a store whose address may have changed: what is written must go where the marker was checked.
     fn follow(&self, volume: VolumeId, record: &StoreRecord) {
-        let address = (record.endpoint.clone(), record.path_style, record.sse());
+        let address = (record.upload_tag(), record.sse());
         if self.checked.lock().insert(volume, address.clone()) != Some(address) {
             self.close(volume);
         }
@@ -65,6 +73,7 @@ impl VolumeStores {
     /// Forgets all other volumes.
     pub(crate) fn keep(&self, volumes: &BTreeSet<VolumeId>) {
         self.open.lock().retain(|volume, _| volumes.contains(volume));
+        self.ids.lock().retain(|volume, _| volumes.contains(volume));
         self.counted.lock().retain(|volume, _| volumes.contains(volume));
         self.checked.lock().retain(|volume, _| volumes.contains(volume));
     }
@@ -80,13 +89,13 @@ struct MasterKeys {
 #[async_trait]
 impl KeySource for MasterKeys {
     async fn keys(&self) -> Result<StoreKeys, NoKeys> {
-        Ok(self.keys_and_sse().await?.0)
+        Ok(self.keys_and_record().await?.0)
     }
 
-    async fn keys_and_sse(&self) -> Result<(StoreKeys, Option<StoreSse>), NoKeys> {
+    async fn keys_and_record(&self) -> Result<(StoreKeys, Option<StoreRecord>), NoKeys> {
         match self.outside.master(MasterCall::StoreAccess(self.volume)).await? {
             MasterReply::StoreAccess(store, secrets) => {
-                Ok((StoreKeys::new(secrets, self.clock.wall_ns()), Some(store.sse())))
+                Ok((StoreKeys::new(secrets, self.clock.wall_ns()), Some(store)))
             }
             _ => Err(NoKeys { unknown: false, text: "the masters answered something else than was asked".into() }),
         }
@@ -101,6 +110,7 @@ impl Metanode {
         record: &StoreRecord,
         secrets: &StoreCredentials,
     ) -> Result<Arc<dyn ObjectStore>, StoreError> {
+        self.stores.ids.lock().insert(volume, record.id);
         if let Some(store) = &self.stores.only {
             return Ok(store.clone());
         }
@@ -122,13 +132,18 @@ impl<'a> JobStore<'a> {
         JobStore { node, volume }
     }
 
-    async fn access(&self) -> JobResult<(StoreRecord, StoreCredentials)> {
+    pub(crate) async fn access(&self) -> JobResult<(StoreRecord, StoreCredentials)> {
         match self.node.master(MasterCall::StoreAccess(self.volume)).await {
             Ok(MasterReply::StoreAccess(record, secrets)) => Ok((record, secrets)),
             Ok(_) => Err("the masters answered something else than was asked".into()),
             Err(e) if e.error == FsError::NotFound => Err(Setback::Waits("the volume is being deleted".into())),
-            Err(e) => Err(format!("the masters give no access to the store: {}", e.message).into()),
+            Err(e) => Err(Failure::from(e).within("the masters give no access to the store").into()),
         }
+    }
+
+    /// The ID of the store, once it has been opened.
+    pub(crate) fn id(&self) -> StoreId {
+        self.node.stores.ids.lock().get(&self.volume).copied().unwrap_or(StoreId(0))
     }
 
     /// Asks the master when the store is not known (after a restart, or after the store refused us).
@@ -138,7 +153,8 @@ impl<'a> JobStore<'a> {
             return Ok(store);
         }
         let (record, secrets) = self.access().await?;
-        let store = node.open_store(volume, &record, &secrets).map_err(|e| format!("cannot open the store: {e}"))?;
+        let store =
+            node.open_store(volume, &record, &secrets).map_err(|e| e.of(record.id).within("cannot open the store"))?;
         node.stores.put(volume, store.clone());
         Ok(store)
     }
@@ -155,14 +171,17 @@ impl<'a> JobStore<'a> {
         let owner = async { read_marker(&*open_prefix(&whole, &secrets)?).await };
         match owner.await {
             Ok(Some(owner)) if owner == node.identity.cluster => Ok(()),
-            Ok(_) => Err(format!("as this metanode sees store {name}, it is not this cluster's").into()),
-            Err(error) => Err(format!("cannot read the marker in store {name}: {error}").into()),
+            Ok(_) => {
+                let text = format!("as this metanode sees store {name}, it is not this cluster's");
+                Err(Failure::of_store(record.id, StoreFault::NotOurs, text).into())
+            }
+            Err(error) => Err(error.of(record.id).within(format!("cannot read the marker in store {name}")).into()),
         }
     }
 
     /// Whether this node's replicas of a volume may delete objects. A partition may have been recovered while most of
-    /// its replicas live behind cut wires: what is dead to these may be in use. So they need the masters' word, and a
-    /// new one twice in each grace. Then only objects go that had died before the masters were asked.
+    /// its replicas live behind broken links: what is dead to these may be in use. So they need the masters'
+    /// confirmation, renewed twice in each grace. Then only objects go that had died before the masters were asked.
     pub(crate) async fn is_counted(&self) -> bool {
         let JobStore { node, volume } = *self;
         let now = node.clock.boot_ns();
@@ -178,7 +197,7 @@ impl<'a> JobStore<'a> {
             all.insert(volume, (now, false));
         }
         let counted = tokio::time::timeout(WORD_MAX, node.drop_outlived(volume)).await.unwrap_or(false);
-        // The answer is as old as the question.
+        // The reply is as old as the query.
         let at = if counted { now } else { node.clock.boot_ns() };
         node.stores.counted.lock().insert(volume, (at, counted));
         counted
@@ -187,7 +206,8 @@ impl<'a> JobStore<'a> {
     /// Deletes the bodies of dead objects; missing ones are fine. Returns those that are still there.
     pub(crate) async fn delete_bodies(&self, replica: &Replica, objects: &[ObjectId]) -> JobResult<Vec<Kept>> {
         // No access counts as a failure in any case: the next round would ask the masters again.
-        let (store, volume) = (self.open().await.map_err(|why| why.to_string())?, self.volume);
+        let failed = |why| if let Setback::Waits(why) = why { why.into() } else { why };
+        let (store, volume) = (self.open().await.map_err(failed)?, self.volume);
         if replica.stop.is_cancelled() {
             return Err(Setback::Waits("the replica is out of service".into()));
         }
@@ -197,7 +217,7 @@ impl<'a> JobStore<'a> {
             // The store may have been added anew: ask again next time.
             self.node.stores.close(volume);
         }
-        let kept = deleted.map_err(|error| format!("cannot delete dead objects: {error}"))?;
+        let kept = deleted.map_err(|error| error.of(self.id()).within("cannot delete dead objects"))?;
         if let Some((key, error)) = kept.first() {
             tracing::warn!(%volume, %error, key, kept = kept.len(), "some dead objects cannot be deleted");
         }

@@ -19,7 +19,7 @@ const CAPTURE_MAX: Duration = Duration::from_secs(10);
 const FAILURE_KEPT: Duration = Duration::from_secs(10);
 
 /// How a transfer has ended, and when.
-pub(crate) type TransferOutcome = Option<(Result<PartitionImage, String>, Instant)>;
+pub(crate) type TransferOutcome = Option<(Result<PartitionImage, fusefs_types::Failure>, Instant)>;
 
 /// Which transfer of a partition it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,8 +39,8 @@ impl ImageTransfer {
     pub(crate) async fn poll(mut self) -> NodeReply {
         match timeout(POLL, self.0.wait_for(Option::is_some)).await.map(|ended| ended.map(|outcome| outcome.clone())) {
             Ok(Ok(Some((Ok(image), _)))) => NodeReply::Image(image),
-            Ok(Ok(Some((Err(why), _)))) => NodeReply::Problems(vec![why]),
-            Ok(_) => NodeReply::Problems(vec!["the metanode is stopping".into()]),
+            Ok(Ok(Some((Err(why), _)))) => NodeReply::Problems(vec![why.text], why.cause),
+            Ok(_) => NodeReply::Problems(vec!["the metanode is stopping".into()], None),
             Err(_) => NodeReply::Ok,
         }
     }

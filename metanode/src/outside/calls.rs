@@ -3,13 +3,13 @@
 
 use fusefs_meta_client::{CallError, EventStream, MasterClient, Transport};
 use fusefs_types::{
-    FsError, Hlc, Ino, PartitionId,
-    answered::{AnsweredBatch, BatchAnswer},
+    Cause, FsError, Hlc, Ino, PartitionId,
     auth::ClusterTokens,
     cluster::{MasterCall, MasterRefusal, MasterReply, NodeCall, NodeReply},
     limits,
     ops::{Envelope, Read, ReadReply, Refusal, Reply, ReplyHead, Write, WriteReply},
     txn::{PartReply, TxnMessage},
+    write_behind::{WriteBehindBatch, WriteBehindReply},
 };
 use futures::StreamExt;
 use std::{
@@ -21,19 +21,19 @@ use std::{
 };
 use tokio::sync::Semaphore;
 
-/// Longest wait for one answer of a metanode.
+/// Longest wait for one reply of a metanode.
 const PEER_TIMEOUT: Duration = Duration::from_secs(6);
-/// A step of a transaction or a question without an answer for so long counts as lost, and is sent again: until then
+/// A transaction step or a query without a reply for this long counts as lost, and is sent again: until then
 /// the transaction holds its locks. Clients wait as long for a commit. With less, slow disks would stop transactions
 /// while everything else goes on.
 pub(crate) const LOST_AFTER: Duration = Duration::from_secs(4);
 /// Clients' requests that are passed on at the same time; more are refused, and their clients come again.
 const PASSING_MAX: usize = 256;
-/// The same for steps, questions and orders between servers. They have places of their own, since clients' requests
-/// wait for them.
+/// Steps, queries and commands between servers that are passed on at the same time. They have their own slots, since
+/// clients' requests wait for them.
 const ERRANDS_MAX: usize = 256;
-/// The same for what clients have answered by themselves: requests of others wait in their places until a delegated
-/// directory comes back with it.
+/// Write-behind batches that are passed on at the same time. Requests of others wait in their slots until a delegated
+/// directory is returned with such a batch.
 const BATCHES_MAX: usize = 256;
 /// Calls for the masters that are passed on at the same time.
 const CALLS_MAX: usize = 256;
@@ -56,7 +56,7 @@ pub(crate) struct Outside {
 }
 
 fn refuse(error: FsError, message: &str) -> MasterRefusal {
-    MasterRefusal { error, message: message.into(), leader: None }
+    MasterRefusal { error, message: message.into(), leader: None, cause: None }
 }
 
 impl Outside {
@@ -140,7 +140,7 @@ impl Outside {
             Err(refusal) if refusal.error == FsError::Unauthenticated => {
                 send(Envelope { credential, ..envelope }).await
             }
-            answer => answer,
+            reply => reply,
         }
     }
 
@@ -151,8 +151,9 @@ impl Outside {
         envelope: Envelope,
         message: &TxnMessage,
     ) -> Result<(PartReply, Hlc), Refusal> {
-        let send =
-            |envelope| answered(self.masters.patient(addr, LOST_AFTER, self.transport.peer(addr, envelope, message)));
+        let send = |envelope| {
+            write_behind(self.masters.patient(addr, LOST_AFTER, self.transport.peer(addr, envelope, message)))
+        };
         self.showing(envelope, send).await
     }
 
@@ -162,7 +163,7 @@ impl Outside {
         self.pass(&self.passing, limit, self.transport.write(leader, envelope, write)).await
     }
 
-    /// The same for a question, of a client or of another metanode.
+    /// Passes on a query of a client or of another metanode.
     pub(crate) async fn pass_read(
         &self,
         leader: &str,
@@ -175,16 +176,16 @@ impl Outside {
         self.pass(places, limit, self.transport.read(leader, envelope, partition, read)).await
     }
 
-    /// The same for operations that a client has answered by itself.
-    pub(crate) async fn pass_answered(
+    /// Passes on a client's write-behind operations.
+    pub(crate) async fn pass_write_behind(
         &self,
         leader: &str,
         envelope: Envelope,
         partition: PartitionId,
-        (batch, opened): (&AnsweredBatch, &[Ino]),
-    ) -> Reply<BatchAnswer> {
+        (batch, opened): (&WriteBehindBatch, &[Ino]),
+    ) -> Reply<WriteBehindReply> {
         let limit = patience(&envelope);
-        let call = self.transport.answered(leader, envelope, partition, batch, opened);
+        let call = self.transport.write_behind(leader, envelope, partition, batch, opened);
         self.pass(&self.batches, limit, call).await
     }
 
@@ -195,7 +196,7 @@ impl Outside {
     }
 
     /// The same for an order of the masters.
-    pub(crate) async fn pass_order(&self, node: &str, envelope: Envelope, call: &NodeCall) -> Reply<NodeReply> {
+    pub(crate) async fn pass_command(&self, node: &str, envelope: Envelope, call: &NodeCall) -> Reply<NodeReply> {
         let limit = patience(&envelope);
         self.pass(&self.errands, limit, self.transport.node(node, envelope, call)).await
     }
@@ -211,7 +212,7 @@ impl Outside {
         self.passed.fetch_add(1, Ordering::Relaxed);
         match tokio::time::timeout(limit, call).await {
             Ok(Ok(reply)) => reply,
-            Ok(Err(lost)) if could_not_read(&lost) => refused(FsError::UpgradeNeeded),
+            Ok(Err(lost)) if lost.cause == Some(Cause::UnknownRequest) => refused(FsError::UpgradeNeeded),
             // Executed or not: the client asks again, under the same number.
             Ok(Err(_)) | Err(_) => refused(FsError::Unavailable),
         }
@@ -222,11 +223,11 @@ impl Outside {
         self.passed.load(Ordering::Relaxed)
     }
 
-    /// Asks a metanode a linearizable question.
+    /// Sends a linearizable query to a metanode.
     pub(crate) async fn read(&self, addr: &str, envelope: Envelope, read: &Read) -> Result<ReadReply, Refusal> {
         let send = |envelope| {
             let call = self.transport.read(addr, envelope, PartitionId(0), read);
-            answered(self.masters.patient(addr, LOST_AFTER, call))
+            write_behind(self.masters.patient(addr, LOST_AFTER, call))
         };
         self.showing(envelope, send).await.map(|(reply, _)| reply)
     }
@@ -238,18 +239,13 @@ fn patience(envelope: &Envelope) -> Duration {
     if wait.is_zero() { PEER_TIMEOUT } else { wait.min(PEER_TIMEOUT) }
 }
 
-/// Whether the other metanode is of an earlier version that could not read the request, and has not executed it.
-fn could_not_read(lost: &CallError) -> bool {
-    lost.reason == FsError::UpgradeNeeded.text()
-}
-
-async fn answered<T>(call: impl Future<Output = Result<Reply<T>, CallError>>) -> Result<(T, Hlc), Refusal> {
+async fn write_behind<T>(call: impl Future<Output = Result<Reply<T>, CallError>>) -> Result<(T, Hlc), Refusal> {
     match tokio::time::timeout(PEER_TIMEOUT, call).await {
         Ok(Ok(reply)) => reply.result.map(|r| (r, reply.head.hlc)),
-        // Only a decoded refusal is the other side's word. An answer that this binary cannot read, or a transport that
-        // gave up, leaves open whether the call was executed.
+        // Only a decoded refusal is confirmed by the other side. A reply that this binary cannot read, or a transport
+        // that gave up, leaves open whether the call was executed.
         Ok(Err(lost)) if lost.error == FsError::Unauthenticated => Err(lost.error.into()),
-        Ok(Err(lost)) if could_not_read(&lost) => Err(FsError::UpgradeNeeded.into()),
+        Ok(Err(lost)) if lost.cause == Some(Cause::UnknownRequest) => Err(FsError::UpgradeNeeded.into()),
         Ok(Err(lost)) => {
             tracing::debug!(error = %lost.error, reason = lost.reason, "no answer of a metanode");
             Err(FsError::Unavailable.into())

@@ -6,19 +6,19 @@ use parking_lot::Mutex;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
-/// A partition that answered is taken for alive for this long without being asked.
+/// A partition that replied counts as alive for this long without another query.
 const ALIVE_FOR: Duration = Duration::from_secs(5);
-/// A partition that did not answer is not asked again for this long.
+/// A partition that did not reply is not queried again for this long.
 const DOWN_FOR: Duration = Duration::from_secs(2);
 /// Partitions remembered; beyond it the memory starts over.
 const REMEMBERED_MAX: usize = 4096;
 
-/// When each partition was last asked, and whether it answered.
+/// When each partition was last queried, and whether it replied.
 #[derive(Default)]
 pub(crate) struct PartitionHealth(Mutex<BTreeMap<PartitionId, (Instant, bool)>>);
 
 impl PartitionHealth {
-    /// Notes whether a partition answered.
+    /// Notes whether a partition replied.
     pub(crate) fn note(&self, partition: PartitionId, alive: bool) {
         let mut all = self.0.lock();
         if all.len() >= REMEMBERED_MAX {

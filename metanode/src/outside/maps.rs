@@ -31,9 +31,9 @@ impl Maps {
         let known = |map: VolumeMap| (map.volume, KnownMap { map: Arc::new(map), came: None, doubted: None });
         Maps(Mutex::new(maps.into_iter().map(known).collect()))
     }
-    /// Takes the masters' answer to a question that was sent at `asked`. It counts more than anything that came before
-    /// the question, whatever its generation: masters that lost their newest state count generations anew. Of answers
-    /// to questions that crossed, the highest generation counts.
+    /// Takes the masters' reply to a query that was sent at `asked`. It overrides anything that came before the query,
+    /// whatever its generation: masters that lost their newest state count generations anew. Among replies to queries
+    /// that overlapped, the highest generation wins.
     pub(crate) fn put(&self, map: VolumeMap, asked: Instant) {
         let (mut maps, map) = (self.0.lock(), Arc::new(map));
         let new = || KnownMap { map: map.clone(), came: None, doubted: None };

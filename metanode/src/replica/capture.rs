@@ -114,13 +114,13 @@ impl LoadedImage {
     /// The state machine of a reader outside the cluster. Blocking.
     pub(crate) fn into_machine(self, rebirth: &Rebirth) -> FsResult<PartitionMachine> {
         let index = self.index.saturating_add(1);
-        Ok(PartitionMachine::detached(self.partition.reborn(rebirth, index)?, self.blobs, index))
+        Ok(PartitionMachine::detached(self.partition.cloned(rebirth, index)?, self.blobs, index))
     }
 
     /// The first checkpoint of a replica that starts from this image, and its log index. Blocking.
-    pub(crate) fn reborn(self, rebirth: &Rebirth) -> io::Result<(Box<dyn Frozen>, u64)> {
+    pub(crate) fn cloned(self, rebirth: &Rebirth) -> io::Result<(Box<dyn Frozen>, u64)> {
         let index = self.index.saturating_add(1);
-        let partition = self.partition.reborn(rebirth, index).map_err(|_| invalid("it belongs to another volume"))?;
+        let partition = self.partition.cloned(rebirth, index).map_err(|_| invalid("it belongs to another volume"))?;
         Ok((Box::new(FrozenMachine { index, partition, blobs: self.blobs.freeze() }), index))
     }
 }

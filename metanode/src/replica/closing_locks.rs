@@ -37,13 +37,13 @@ impl ClosingLocks {
 
 impl Replica {
     /// Waits while the lock that this [`Read::GetLock`] finds is expected to go, at most [`RELEASE_WITHIN`].
-    pub(crate) async fn await_closing(&self, session: SessionId, question: &Read) {
+    pub(crate) async fn await_closing(&self, session: SessionId, query: &Read) {
         let end = Instant::now() + RELEASE_WITHIN;
         while !self.closing_locks.0.lock().is_empty() {
             let released = self.shared.lock_waiters.released.notified();
-            let found = self.group.read(|m| m.partition()?.read(session, question));
+            let found = self.group.read(|m| m.partition()?.read(session, query));
             let Ok(ReadReply::Lock { held: Some(held), .. }) = found else { return };
-            let key = (question.route().ino, (held.session, held.owner));
+            let key = (query.route().ino, (held.session, held.owner));
             let until = self.closing_locks.0.lock().get(&key).map(|until| end.min(*until));
             let Some(until) = until.filter(|until| Instant::now() < *until) else { return };
             let _ = timeout_at(until, released).await; // the next round looks at the time
@@ -60,8 +60,8 @@ impl Replica {
         self.closing_locks.0.lock().remove(&(x.ino, (session, x.owner)));
         if !x.wait {
             let (write, ask) = (x.op == LockOp::Write, LockAsk::Once);
-            let question = Read::GetLock { ino: x.ino, owner: x.owner, start: x.start, end: x.end, write, ask };
-            self.await_closing(session, &question).await;
+            let query = Read::GetLock { ino: x.ino, owner: x.owner, start: x.start, end: x.end, write, ask };
+            self.await_closing(session, &query).await;
         }
     }
 }

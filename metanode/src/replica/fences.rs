@@ -1,8 +1,8 @@
 //! Sessions that the masters have ended and whose partitions may not know it yet (PROTOCOL 11, 14).
 //!
-//! Masters answer a detaching orchestrator although some partitions are away. So a replica refuses such a session from
-//! the moment when it hears of the end, not only when its group has a quorum to log it. A metanode that was not there
-//! asks the masters before it serves (`node/fences.rs`).
+//! Masters reply to a detaching orchestrator although some partitions are unreachable. So a replica refuses such a
+//! session as soon as it learns of the end, not only when its group has a quorum to log it. A metanode that was not
+//! there asks the masters before it serves (`node/fences.rs`).
 
 use super::Replica;
 use fusefs_types::{FsError, FsResult, SessionId};

@@ -1,12 +1,8 @@
-//! Holds a partition for a restore point (PROTOCOL 87): its leader proposes nothing until the masters have heard from
+//! Holds a partition for a restore point (PROTOCOL 87): its leader proposes nothing until the masters have a reply from
 //! all partitions of the volume, or for [`HOLD_MS`].
 
 use super::{Replica, capture::Capture};
-use fusefs_types::{
-    FsError, Hlc,
-    backup::{HOLD_MS, POINTS_LEVEL},
-    ops::Refusal,
-};
+use fusefs_types::{FsError, Hlc, backup::HOLD_MS, ops::Refusal};
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -47,12 +43,6 @@ impl ProposalGate {
 }
 
 impl Replica {
-    /// Confirms that this replica leads a partition that can be in a restore point.
-    pub(crate) async fn wake_for_point(&self) -> Result<(), Refusal> {
-        self.barrier().await?;
-        if self.shared.level() < POINTS_LEVEL { Err(FsError::UpgradeNeeded.into()) } else { Ok(()) }
-    }
-
     /// Waits for the proposals in flight, delays later ones, and returns the stamp of the state.
     pub(crate) async fn hold(&self) -> Result<Hlc, Refusal> {
         self.lead()?;
@@ -65,7 +55,7 @@ impl Replica {
     /// Ends the hold. Conflict unless `stamp` has been the newest since it was returned: only this check, and no
     /// clock, makes a point consistent.
     pub(crate) async fn release(&self, stamp: Hlc) -> Result<Capture, Refusal> {
-        let confirmed = self.wake_for_point().await.and_then(|()| self.lead());
+        let confirmed = self.barrier().await.and_then(|()| self.lead());
         let capture = confirmed.and_then(|term| {
             let (frozen, loaded) = self.group.read(|m| m.capture())?;
             Ok(Capture { frozen, loaded, term })

@@ -7,7 +7,7 @@
 
 use super::{Replica, ReplicaCounters};
 use fusefs_meta_state::{ChangeAuthor, CommandTicket, NameChange};
-use fusefs_types::{FsError, Ino, SessionId, command::Body, ops::Refusal};
+use fusefs_types::{FsError, Ino, Name, SessionId, command::Body, ops::Refusal};
 use std::{sync::atomic::Ordering, time::Duration};
 use tokio::time::{Instant, sleep_until};
 
@@ -35,7 +35,7 @@ impl Drop for Changing<'_> {
 
 impl Replica {
     /// Grants a lease on the names of a directory, to be called before they are read. Returns for how many ms it holds
-    /// from when the session sent its question; 0 = there is none. No round trip.
+    /// from when the session sent its query; 0 = there is none. No round trip.
     pub(crate) fn lease_names(&self, session: SessionId, dir: Ino) -> u32 {
         let mut leases = self.leases.lock();
         if session.0 == 0 || !leases.is_open(dir, self.boot_ms()) {
@@ -51,6 +51,16 @@ impl Replica {
         self.told_lease_ms(until_ns)
     }
 
+    /// The same for single entries. Also returns which of them have a lease, if the state confirms them afterwards.
+    pub(crate) fn lease_entries(&self, session: SessionId, entries: &[(Ino, Name, Ino)]) -> (u32, Vec<bool>) {
+        let Some(until_ns) = self.group.promise_to_lead().filter(|_| session.0 != 0) else { return (0, Vec::new()) };
+        let (mut leases, now_ms, until_ms) = (self.leases.lock(), self.boot_ms(), until_ns.div_ceil(1_000_000));
+        let granted = entries.iter().map(|(dir, name, _)| leases.grant_entry((*dir, name), session, now_ms, until_ms));
+        let granted = granted.collect();
+        ReplicaCounters::add(&self.counters.leases);
+        (self.told_lease_ms(until_ns), granted)
+    }
+
     /// The length that the holder is told of a lease that ends then.
     pub(super) fn told_lease_ms(&self, until_ns: u64) -> u32 {
         let left_ms = until_ns.saturating_sub(self.clock.boot_ns()) / 1_000_000;
@@ -60,7 +70,7 @@ impl Replica {
     /// Waits until no other session has a lease that the command contradicts: at most the 0.3 s of one. None: it
     /// contradicts none. Errors: those of [`Replica::lead`]; Unavailable: another term has begun meanwhile.
     pub(super) async fn outwait_leases(&self, body: &Body, term: u64) -> Result<Option<Changing<'_>>, Refusal> {
-        let Some(author) = ChangeAuthor::of(body).filter(|_| !self.planted.ignores_leases) else { return Ok(None) };
+        let Some(author) = ChangeAuthor::of(body).filter(|_| !self.injected.ignores_leases) else { return Ok(None) };
         let (change, now_ms) = (NameChange::of(body), self.boot_ms());
         let names_ms = change.as_ref().map_or(now_ms, |change| self.leases.lock().begin(change, now_ms));
         let (ticket, reads_ms) = self.begin_for_readers(author, body, now_ms);

@@ -5,19 +5,18 @@ use super::{
     fences::Fenced,
     lock_waiters::LockWaiters,
     marks::VolumeMarks,
+    news::News,
 };
 use bytes::Bytes;
 use fusefs_meta_state::{
-    Applied, CHANGES_LEVEL, ChangeRing, CommandOutcome, Faults, InternalReply, Partition, PartitionConfig, Restoring,
-    store::copied_bytes,
+    ChangeRing, CommandOutcome, Faults, InternalReply, Partition, PartitionConfig, Restoring, store::copied_bytes,
 };
 use fusefs_raft_host::{Changes, Frozen, GroupSpec, LogPos, Machine, Stop};
 use fusefs_types::{
-    Extent, FsError, FsResult, Hlc, Ino, KeyRange, PartitionId, RangeKey, SessionId, Source, VolumeId,
-    answered::AnsweredBody,
+    Extent, FsError, FsResult, Hlc, KeyRange, PartitionId, RangeKey, SessionId, Source, VolumeId,
     command::{Body, Command},
     key::RangeSet,
-    ops::{Read, ReadReply, Write, WriteReply},
+    ops::{Read, ReadReply, WriteReply},
     txn::{Internal, TxnId},
 };
 use parking_lot::{Mutex, RwLock};
@@ -162,7 +161,7 @@ impl ReplicaShared {
         self.returned.notified()
     }
     /// Wakes those that wait for that.
-    pub(crate) fn tell_returned(&self) {
+    fn tell_returned(&self) {
         self.returned.notify_waiters();
     }
     fn note_last(&self, partition: &Partition) {
@@ -190,7 +189,7 @@ impl ReplicaShared {
     }
     /// Tells waiting requests, transactions and sessions what was applied.
     fn tell(&self, news: News) {
-        for (txn, result) in news.answers {
+        for (txn, result) in news.replies {
             for waiter in self.waiters.lock().remove(&txn).unwrap_or_default() {
                 let _ = waiter.send(result.clone());
             }
@@ -210,49 +209,6 @@ impl ReplicaShared {
         if !news.unlocked.is_empty() {
             self.lock_waiters.unlocked(&news.unlocked);
         }
-    }
-}
-
-/// News of applied commands for those that wait: told when readers can see the new state.
-#[derive(Clone, Default)]
-struct News {
-    /// Commands that are not a client's were applied: transactions go on, locks of theirs may be free.
-    internal: bool,
-    /// Delegated directories may have been returned.
-    returned: bool,
-    /// Transactions whose records have changed. Only internal commands do that.
-    advanced: Vec<u64>,
-    /// Answers of finished transactions.
-    answers: Vec<(TxnId, FsResult<WriteReply>)>,
-    /// Inodes on which an application's lock went.
-    unlocked: Vec<Ino>,
-}
-
-impl News {
-    fn add(&mut self, command: &Command, applied: &Applied) {
-        self.internal |= matches!(command.body, Body::Internal(_));
-        self.returned |= returns(&command.body, &applied.outcome);
-        if let CommandOutcome::Internal(Ok(InternalReply::Answer { op: Some(txn), result })) = &applied.outcome {
-            self.answers.push((*txn, result.clone()));
-        }
-        self.unlocked.extend(&applied.unlocked);
-        self.advanced.extend(&applied.advanced);
-    }
-    fn is_empty(&self) -> bool {
-        !self.internal && !self.returned && self.unlocked.is_empty()
-    }
-}
-
-/// Whether a command may have returned a delegated directory, or ended a delegation.
-fn returns(body: &Body, outcome: &CommandOutcome) -> bool {
-    match body {
-        Body::Answered(batch) => {
-            let over = matches!(outcome, CommandOutcome::Answered(Ok(answer)) if answer.over.is_some());
-            over || batch.ends || batch.ops.iter().any(|op| matches!(op.body, AnsweredBody::Return(_)))
-        }
-        // A session that begins a delegation ends the one before.
-        Body::Client(_, write) => matches!(write, Write::Delegate(_)),
-        Body::Internal(internal) => matches!(internal, Internal::Revoke { .. } | Internal::EndSession { .. }),
     }
 }
 
@@ -276,7 +232,7 @@ struct MachineState {
     index: u64,
     /// Log index and digest of the checkpoint that was loaded last.
     loaded: (u64, u64),
-    /// Bugs planted by tests.
+    /// Bugs injected by tests.
     faults: Faults,
 }
 
@@ -296,6 +252,12 @@ impl PartitionMachine {
         PartitionMachine { state, shared, news: News::default(), copied: 0, change_count }
     }
 
+    /// The empty machine of a group whose log is replayed without a metanode.
+    pub fn in_memory(spec: &GroupSpec) -> PartitionMachine {
+        let segment_bytes = crate::settings::default_blob_segment_bytes();
+        PartitionMachine::new(spec, Medium::Memory, segment_bytes, Arc::default())
+    }
+
     /// A machine that belongs to no group.
     pub(super) fn detached(partition: Partition, blobs: BlobStore, index: u64) -> PartitionMachine {
         let state = MachineState { partition, blobs, index, loaded: (0, 0), faults: Faults::default() };
@@ -312,11 +274,11 @@ impl PartitionMachine {
         }
     }
 
-    /// Plants bugs, for tests of the tests.
-    pub(crate) fn plant(mut self, faults: Faults) -> PartitionMachine {
+    /// Injects bugs, for tests of the tests.
+    pub(crate) fn inject(mut self, faults: Faults) -> PartitionMachine {
         if let Ok(state) = &mut self.state {
             state.faults = faults;
-            state.partition.plant(faults);
+            state.partition.inject(faults);
         }
         self
     }
@@ -338,7 +300,7 @@ impl PartitionMachine {
     }
 
     /// Log index of the last command and the digest after it: replicas that name the same index must agree.
-    pub(crate) fn digest(&self) -> FsResult<(u64, u64)> {
+    pub fn digest(&self) -> FsResult<(u64, u64)> {
         let state = self.state.as_ref().map_err(|_| FsError::Io)?;
         Ok((state.index, short_digest(&state.partition)))
     }
@@ -349,8 +311,8 @@ impl PartitionMachine {
         Ok((state.freeze(), state.loaded))
     }
 
-    /// Answers a question; the bytes of inline extents are still to be read.
-    pub(crate) fn read(&self, session: SessionId, read: &Read) -> FsResult<ReadAnswer> {
+    /// Serves a query; the bytes of inline extents are still to be read.
+    pub(crate) fn read(&self, session: SessionId, read: &Read) -> FsResult<DeferredReadReply> {
         let state = self.state.as_ref().map_err(|_| FsError::Io)?;
         let reply = state.partition.read(session, read)?;
         let blobs = match (&reply, read) {
@@ -360,24 +322,24 @@ impl PartitionMachine {
             }
             _ => Vec::new(),
         };
-        Ok(ReadAnswer { reply, blobs })
+        Ok(DeferredReadReply { reply, blobs })
     }
 }
 
-/// An answer whose inline bytes are read after the state's lock is released.
-pub(crate) struct ReadAnswer {
+/// A reply whose inline bytes are read after the state's lock is released.
+pub(crate) struct DeferredReadReply {
     pub(crate) reply: ReadReply,
     /// By position in the reply's extents.
     blobs: Vec<(u32, BlobRead)>,
 }
 
-impl ReadAnswer {
+impl DeferredReadReply {
     /// Blobs still to be read.
     pub(crate) fn blobs(&self) -> usize {
         self.blobs.len()
     }
 
-    /// The whole answer. Blocking, about 2 us per blob when the disk is not needed.
+    /// The whole reply. Blocking, about 2 us per blob when the disk is not needed.
     pub(crate) fn load(mut self) -> FsResult<ReadReply> {
         if let ReadReply::Extents { inline, .. } = &mut self.reply {
             for (i, loaded) in BlobRead::load_all(self.blobs) {
@@ -509,7 +471,7 @@ impl Machine for PartitionMachine {
         state.partition = partition.finish();
         self.change_count = self.shared.changes.lock().push_unknown();
         state.loaded = (state.index, short_digest(&state.partition));
-        state.partition.plant(state.faults);
+        state.partition.inject(state.faults);
         self.shared.note_blobs(&state.blobs);
         self.shared.sync(&state.partition);
         self.shared.txn_wake.notify_one();
@@ -568,7 +530,7 @@ impl Frozen for FrozenMachine {
     }
 
     fn changes(&self) -> Option<&dyn Changes> {
-        (self.partition.level() >= CHANGES_LEVEL).then_some(self)
+        Some(self)
     }
 }
 

@@ -1,36 +1,37 @@
 //! One replica as the service sees it: stamping, proposing, attaching, and the memory of a leader's term.
 
 pub(crate) mod blob;
-mod call_backs;
 mod candidates;
 pub(crate) mod capture;
 mod closing_locks;
 mod fences;
+mod floor;
 mod hold;
 mod leases;
 mod lock_waiters;
 pub(crate) mod machine;
 pub(crate) mod marks;
+mod news;
 mod read_leases;
+mod recalls;
 pub(crate) mod turns;
 
-use crate::settings::{MetanodeSettings, Planted};
-pub(crate) use call_backs::ATTEND_EVERY_MS;
-use call_backs::Delegates;
-use fusefs_meta_state::{CommandOutcome, Holders, InternalReply, LockReleases, NameLeases, level_of};
+use crate::settings::{Injected, MetanodeSettings};
+use fusefs_meta_state::{CommandOutcome, InternalReply, LockReleases, NameLeases, OpenFileTable, level_of};
 use fusefs_raft_host::{Group, GroupStatus, ProposeError};
 use fusefs_types::{
     Clock, FsError, Hlc, HlcClock, PartitionId, SessionId, VolumeId,
-    answered::{AnsweredBatch, BatchAnswer},
     cluster::Member,
     command::{Body, Command},
     hooks::ForTests,
     limits,
-    ops::{Caller, Refusal, Write, WriteReply},
+    ops::{Caller, FLOOR_LEVEL, Refusal, Write, WriteReply},
     txn::Internal,
+    write_behind::{WriteBehindBatch, WriteBehindReply},
 };
 use machine::{PartitionMachine, ReplicaShared, encode_command};
 use parking_lot::Mutex;
+use recalls::Delegates;
 use std::{
     collections::BTreeMap,
     sync::{
@@ -59,7 +60,7 @@ pub(crate) struct ReplicaCounters {
     pub(crate) defragmented_bytes: AtomicU64,
     pub(crate) lock_events: AtomicU64,
     pub(crate) delegated: AtomicU64,
-    pub(crate) answered: AtomicU64,
+    pub(crate) write_behind: AtomicU64,
     pub(crate) batches: AtomicU64,
     pub(crate) return_wait_ms: AtomicU64,
     pub(crate) leases: AtomicU64,
@@ -69,8 +70,7 @@ pub(crate) struct ReplicaCounters {
     pub(crate) read_lease_bypasses: AtomicU64,
     pub(crate) opened_ahead: AtomicU64,
     pub(crate) lease_wait_ms: AtomicU64,
-    pub(crate) call_backs: AtomicU64,
-    pub(crate) revokes: AtomicU64,
+    pub(crate) recalls: AtomicU64,
 }
 
 impl ReplicaCounters {
@@ -87,11 +87,11 @@ pub(crate) struct Replica {
     pub(crate) shared: Arc<ReplicaShared>,
     status: watch::Receiver<GroupStatus>,
     clock: Arc<dyn Clock>,
-    planted: ForTests<Planted>,
+    injected: ForTests<Injected>,
     hlc: Mutex<HlcClock>,
     /// Newest feature level that this binary knows.
     binary: u32,
-    pub(crate) holders: Mutex<Holders>,
+    pub(crate) open_files: Mutex<OpenFileTable>,
     /// Delegated directories that others want.
     delegates: Delegates,
     /// Names that sessions believe.
@@ -128,20 +128,20 @@ impl Replica {
         settings: &MetanodeSettings,
     ) -> Replica {
         Replica {
-            delegates: Delegates::new(group.spec().group, settings.delegation_timeout_ms),
+            delegates: Delegates::new(group.spec().group),
             id: group.spec().group,
             status: group.watch(),
             group,
             volume,
             shared,
             clock,
-            planted: settings.planted,
+            injected: settings.injected,
             hlc: Mutex::default(),
             binary,
-            holders: Mutex::default(),
+            open_files: Mutex::default(),
             closing_locks: Default::default(),
             leases: Mutex::default(),
-            read_leases: read_leases::GrantedLeases::new(&settings.planted),
+            read_leases: read_leases::GrantedLeases::new(&settings.injected),
             lock_releases: Mutex::default(),
             attaching: Mutex::default(),
             oldest_orphan: AtomicU64::new(0),
@@ -168,10 +168,10 @@ impl Replica {
         if !status.is_leader {
             return Err(not_leader(status.leader.as_ref()));
         }
-        if !status.ready {
+        if !status.ready || self.shared.level() < FLOOR_LEVEL {
             return Err(Refusal { backoff_ms: 20, ..FsError::Unavailable.into() });
         }
-        self.holders.lock().enter(status.term, self.shared.last());
+        self.open_files.lock().enter(status.term, self.shared.last());
         self.lock_releases.lock().enter(status.term, || self.boot_ms());
         Ok(status.term)
     }
@@ -185,7 +185,7 @@ impl Replica {
         self.shared.last().0 > self.clock.wall_ns().saturating_add(fusefs_types::limits::CLOCK_SKEW_MAX_NS)
     }
 
-    /// Whether the partition has all the inline bytes that it should. It refuses none that a delegate has answered.
+    /// Whether the partition has all the inline bytes that it should. It refuses none of a write-behind operation.
     pub(crate) fn is_inline_full(&self) -> bool {
         self.group.read(|m| m.partition().is_ok_and(|p| p.usage().inline_bytes >= limits::INLINE_BUDGET_BYTES))
     }
@@ -205,7 +205,7 @@ impl Replica {
     /// Proposes one command and waits until it is applied here.
     async fn propose(&self, body: Body, seen: Hlc) -> Result<CommandOutcome, Refusal> {
         let term = self.lead()?;
-        if self.planted.refuse_ahead && seen.0 > self.clock.wall_ns() + limits::CLOCK_SKEW_MAX_NS {
+        if self.injected.refuse_ahead && seen.0 > self.clock.wall_ns() + limits::CLOCK_SKEW_MAX_NS {
             return Err(FsError::ClockSkew.into());
         }
         // The group's level, not ours: an older follower stops at what it does not know.
@@ -233,12 +233,28 @@ impl Replica {
 
     /// A client's mutation.
     pub(crate) async fn client(&self, caller: Caller, write: Write, seen: Hlc) -> Result<WriteReply, Refusal> {
-        let _turn = self.turns.take(caller.session, write.memory_bytes()).await?;
+        let turn = self.turns.take(caller.session, write.memory_bytes()).await?;
+        let truncates = matches!(&write, Write::SetAttr(set) if set.size.is_some());
         match self.propose(Body::Client(caller, write), seen).await? {
+            CommandOutcome::Client(Ok(WriteReply::Attr(attr))) if truncates => {
+                drop(turn);
+                self.await_time(attr.trunc_seq).await;
+                Ok(WriteReply::Attr(attr))
+            }
             CommandOutcome::Client(result) => Ok(result?),
-            CommandOutcome::Internal(_) | CommandOutcome::Answered(_) | CommandOutcome::UpgradeNeeded => {
+            CommandOutcome::Internal(_) | CommandOutcome::WriteBehind(_) | CommandOutcome::UpgradeNeeded => {
                 Err(FsError::Io.into())
             }
+        }
+    }
+
+    /// Waits until this node's clock has reached the timestamp of a truncation, which another node's clock may have
+    /// pushed ahead. Writes that follow the reply are dated by this one, and must not look older (PROTOCOL 36). Clients
+    /// allow for a larger lead themselves.
+    async fn await_time(&self, stamp_ns: u64) {
+        let lead = stamp_ns.saturating_sub(self.clock.wall_ns());
+        if (1..=limits::CLOCK_SKEW_MAX_NS / 2).contains(&lead) {
+            tokio::time::sleep_until(tokio::time::Instant::now() + std::time::Duration::from_nanos(lead)).await;
         }
     }
 
@@ -246,26 +262,26 @@ impl Replica {
     pub(crate) async fn internal(&self, internal: Internal, seen: Hlc) -> Result<InternalReply, Refusal> {
         match self.propose(Body::Internal(internal), seen).await? {
             CommandOutcome::Internal(result) => Ok(result?),
-            CommandOutcome::Client(_) | CommandOutcome::Answered(_) | CommandOutcome::UpgradeNeeded => {
+            CommandOutcome::Client(_) | CommandOutcome::WriteBehind(_) | CommandOutcome::UpgradeNeeded => {
                 Err(FsError::Io.into())
             }
         }
     }
 
-    /// Operations that a client has answered by itself. None: they are not in the log, because another term than this
-    /// one has begun. Its table of open files is empty, and the batch may open some.
-    pub(crate) async fn answered(
+    /// Proposes a client's write-behind operations. None: they are not in the log, because another term than this one
+    /// has begun. Its open-file table is empty, and the batch may open files.
+    pub(crate) async fn write_behind(
         &self,
-        batch: AnsweredBatch,
+        batch: WriteBehindBatch,
         seen: Hlc,
         term: u64,
-    ) -> Result<Option<BatchAnswer>, Refusal> {
+    ) -> Result<Option<WriteBehindReply>, Refusal> {
         let _turn = self.turns.take(batch.session, turns::bytes_in_batch(&batch)).await?;
         if self.lead()? != term {
             return Ok(None);
         }
-        match self.propose(Body::Answered(batch), seen).await? {
-            CommandOutcome::Answered(answer) => Ok(Some(answer?)),
+        match self.propose(Body::WriteBehind(batch), seen).await? {
+            CommandOutcome::WriteBehind(reply) => Ok(Some(reply?)),
             CommandOutcome::Client(_) | CommandOutcome::Internal(_) | CommandOutcome::UpgradeNeeded => {
                 Err(FsError::Io.into())
             }
@@ -292,7 +308,7 @@ pub(crate) fn not_leader(leader: Option<&Member>) -> Refusal {
     Refusal { leader: leader.map(|m| m.addr.clone()), ..FsError::NotLeader.into() }
 }
 
-/// What the caller of a group hears of its failure.
+/// The refusal that the caller of a group receives when it fails.
 pub(crate) fn refusal(e: &ProposeError) -> Refusal {
     match e {
         ProposeError::NotLeader(leader) => not_leader(leader.as_ref()),

@@ -2,9 +2,11 @@
 //! group. Commands wait for them together with the name leases.
 //!
 //! Order of locks: the leases, then the state.
+//!
+//! A change can wait 0.3 s, at most once in 10 s, for a mount that keeps looking up absent names in that directory.
 
 use super::{Replica, ReplicaCounters, machine::PartitionMachine};
-use crate::settings::Planted;
+use crate::settings::Injected;
 use fusefs_meta_state::{
     ChangeAuthor, CommandTicket, Footprint, NarrowLeases, Partition, PartitionLeases, READ_LEASE_QUIET_MS,
     UnclaimedFiles,
@@ -27,18 +29,19 @@ pub(super) struct GrantedLeases {
 }
 
 impl GrantedLeases {
-    pub fn new(planted: &Planted) -> GrantedLeases {
+    pub fn new(injected: &Injected) -> GrantedLeases {
         let quiet_ms = |is_eager: bool| if is_eager { 0 } else { READ_LEASE_QUIET_MS };
-        let full = PartitionLeases::new(quiet_ms(planted.eager_leases || hooks::planted("eager-leases")));
-        let narrow = NarrowLeases::new(quiet_ms(planted.eager_narrow_leases || hooks::planted("eager-narrow-leases")));
-        let narrow = narrow.for_tests(planted.narrow_entries_max, planted.narrow_bug);
+        let full = PartitionLeases::new(quiet_ms(injected.eager_leases || hooks::injected("eager-leases")));
+        let narrow =
+            NarrowLeases::new(quiet_ms(injected.eager_narrow_leases || hooks::injected("eager-narrow-leases")));
+        let narrow = narrow.for_tests(injected.narrow_entries_max, injected.narrow_bug);
         GrantedLeases { full: Mutex::new(full), narrow: Mutex::new(narrow), epoch: Mutex::default() }
     }
 }
 
 impl Replica {
     fn may_lease_to(&self, session: SessionId) -> bool {
-        session.0 != 0 && self.holders.lock().has_room_for_kept()
+        session.0 != 0 && self.open_files.lock().has_room_for_kept()
     }
 
     fn has_ended(&self, session: SessionId) -> bool {
@@ -54,7 +57,7 @@ impl Replica {
         let has_ended = |writer| self.has_ended(writer);
         let mut leases = self.read_leases.full.lock();
         let is_open = leases.is_open(session, self.boot_ms(), || self.group.is_settled(), has_ended);
-        if !is_open && !self.planted.leases_amid_changes {
+        if !is_open && !self.injected.leases_amid_changes {
             return None;
         }
         // First this: then the state is not that of a deposed leader.
@@ -156,8 +159,8 @@ impl Replica {
     /// Passes the removed files that count towards no limit, if this replica leads.
     pub(crate) fn with_unclaimed(&self, deduct: impl FnOnce(&UnclaimedFiles)) {
         if self.lead().is_ok() {
-            let mut holders = self.holders.lock();
-            self.group.read(|m| _ = m.partition().map(|p| deduct(holders.unclaimed(p))));
+            let mut open_files = self.open_files.lock();
+            self.group.read(|m| _ = m.partition().map(|p| deduct(open_files.unclaimed(p))));
         }
     }
 

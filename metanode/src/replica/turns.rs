@@ -3,10 +3,9 @@
 //! the other, however many commands each of them has.
 
 use fusefs_types::{
-    FsError, SessionId,
-    answered::{AnsweredBatch, AnsweredBody, AnsweredOp},
-    limits,
+    FsError, SessionId, limits,
     ops::Refusal,
+    write_behind::{WriteBehindBatch, WriteBehindBody, WriteBehindOp},
 };
 use parking_lot::Mutex;
 use std::{
@@ -48,10 +47,10 @@ struct WaitingCommands {
 }
 
 /// Memory that a batch of write-behind operations takes while it waits.
-pub(crate) fn bytes_in_batch(batch: &AnsweredBatch) -> usize {
-    let bytes_of = |op: &AnsweredOp| match &op.body {
-        AnsweredBody::Write(write) => write.memory_bytes(),
-        AnsweredBody::Return(_) => size_of::<AnsweredOp>(),
+pub(crate) fn bytes_in_batch(batch: &WriteBehindBatch) -> usize {
+    let bytes_of = |op: &WriteBehindOp| match &op.body {
+        WriteBehindBody::Write(write) => write.memory_bytes(),
+        WriteBehindBody::Return(_) => size_of::<WriteBehindOp>(),
     };
     batch.ops.iter().map(bytes_of).sum()
 }

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 /// At most so many partitions of a node attach a new session ahead of need: each costs it and the masters a commit.
 const ATTACH_AHEAD_MAX: usize = 16;
-/// How long the first question of a session that is not known here waits for the masters' word on the session.
+/// How long the first query of a session that is not known here waits for the masters to confirm the session.
 const MASTERS_PATIENCE: Duration = Duration::from_millis(500);
 
 impl Metanode {
@@ -34,25 +34,25 @@ impl Metanode {
         let token = self.ask_attach(replica, session, token).await?;
         replica.internal(Internal::Attach { session, token }, Hlc(0)).await?;
         // Only a session that is alone keeps the root.
-        self.call_back(replica, |p| p.lent(Ino::ROOT).into_iter().collect()).map(drop)
+        self.recall(replica, |p| p.delegated_dir(Ino::ROOT).into_iter().collect()).map(drop)
     }
 
-    /// Attaches a session before it reads here for the first time: the masters refuse it if it has ended, and will tell
-    /// this partition of its end. While no master answers it reads as a guest, because mounts go on without masters.
-    /// Errors: Fenced.
+    /// Attaches a session before it reads here for the first time: the masters refuse it if it has ended, and will
+    /// notify this partition of its end. While no master responds it reads unattached, because mounts go on without
+    /// masters. Errors: Fenced.
     pub(crate) async fn attach_reader(
         &self,
         replica: &Replica,
         session: SessionId,
         token: Token,
     ) -> Result<(), Refusal> {
-        if self.settings.planted.attaches_late || !self.sessions.asks_masters() {
+        if self.settings.injected.attaches_late || !self.sessions.asks_masters() {
             return Ok(());
         }
         match timeout(MASTERS_PATIENCE, self.attach(replica, session, token)).await {
             Ok(Ok(())) => {
                 self.sessions.note_masters(true);
-                replica.holders.lock().attached(session);
+                replica.open_files.lock().attached(session);
                 Ok(())
             }
             Ok(Err(r)) if matches!(r.error, FsError::Stale | FsError::Fenced) => {
@@ -90,8 +90,8 @@ impl Metanode {
                         "not attached ahead of need");
                     return;
                 }
-                // The log will hear that the session holds nothing: a client that dies young keeps no deleted file.
-                replica.holders.lock().attached(session);
+                // The log will record that the session holds nothing: a client that dies young keeps no deleted file.
+                replica.open_files.lock().attached(session);
             }
         };
         tokio::select! {

@@ -13,10 +13,10 @@ pub(super) fn begin<'a>(
     audit: &'a Audit,
     node: &Metanode,
     (from, asker): (Option<SocketAddr>, &Envelope),
-    order: &NodeCall,
+    command: &NodeCall,
     admitted: bool,
 ) -> Option<AuditEntry<'a>> {
-    let call = match order {
+    let call = match command {
         NodeCall::Command(_, Internal::Mend(_)) => "mend",
         // The masters end each session that way.
         NodeCall::Command(_, Internal::EndSession { .. }) if is_by_hand(asker) => "end_session",
@@ -30,5 +30,5 @@ pub(super) fn begin<'a>(
         None => auth::describe(&asker.credential),
     };
     let time_s = node.clock.wall_ns() / NS_PER_S;
-    Some(audit.begin(&AuditedCall { time_s, who, from, passed_on: false, call, what: order }))
+    Some(audit.begin(&AuditedCall { time_s, who, from, passed_on: false, call, what: command }))
 }

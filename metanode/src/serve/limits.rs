@@ -5,9 +5,9 @@
 use crate::node::Metanode;
 use fusefs_types::{
     FsError, FsResult, Ino,
-    answered::{AnsweredBatch, AnsweredBody},
     auth::{Principal, SECRET_BYTES, SessionLimits},
     ops::{Envelope, Read, Refusal, Write},
+    write_behind::{WriteBehindBatch, WriteBehindBody},
 };
 use std::sync::Arc;
 
@@ -28,8 +28,8 @@ impl Bounds {
         let Some(above) = &self.above else { return Ok(()) };
         let target = if let Write::Rename(rename) = write { Some(rename.new_parent) } else { None };
         // It does not see what is in the trash, either.
-        let recalls = matches!(write, Write::Recall(_) | Write::Supersede(_));
-        let outside = recalls || above.contains(&write.route().ino) || target.is_some_and(|dir| above.contains(&dir));
+        let untrashes = matches!(write, Write::Untrash(_) | Write::Supersede(_));
+        let outside = untrashes || above.contains(&write.route().ino) || target.is_some_and(|dir| above.contains(&dir));
         if outside { Err(FsError::AccessDenied) } else { Ok(()) }
     }
 }
@@ -57,15 +57,15 @@ impl Metanode {
         self.bounds(envelope).await.allow(write).map_err(Refusal::from)
     }
 
-    /// The same for changes that the sender has answered by itself.
+    /// Refuses write-behind operations that the sender may not make.
     pub(super) async fn may_have_changed(
         self: &Arc<Self>,
         envelope: &Envelope,
-        batch: &AnsweredBatch,
+        batch: &WriteBehindBatch,
     ) -> Result<(), Refusal> {
         let bounds = self.bounds(envelope).await;
         for op in &batch.ops {
-            if let AnsweredBody::Write(write) = &op.body {
+            if let WriteBehindBody::Write(write) = &op.body {
                 bounds.allow(write)?;
             }
         }
@@ -78,6 +78,11 @@ impl Metanode {
         let (dir, name) = match read.without_lease() {
             Read::Lookup { parent, name, .. } => (*parent, Some(name)),
             Read::ReadDir { ino, .. } => (*ino, None),
+            Read::LeaseEntries { entries, .. } if !self.limits(envelope).part.is_empty() => {
+                let above = self.above(envelope.volume, &self.limits(envelope).part).await;
+                let is_below = entries.iter().all(|(dir, ..)| !above.contains(dir));
+                return if is_below { Ok(()) } else { Err(FsError::AccessDenied.into()) };
+            }
             // The trash is that of the whole volume.
             Read::ListTrash { .. } | Read::Externals { .. } if !self.limits(envelope).part.is_empty() => {
                 return Err(FsError::AccessDenied.into());

@@ -1,7 +1,7 @@
-//! Orders of the masters that change the members of a group: a replica joins, gets a vote or loses it, and the leader
-//! hands over. And those for a replica that is to go on alone, or to be started anew.
+//! Commands from the masters that change the members of a group: a replica joins, gets a vote or loses it, or the
+//! leader transfers leadership. Commands for a replica that is to go on alone, or to be restarted, are here too.
 
-use super::orders::host_error;
+use super::commands::host_error;
 use crate::{
     node::Metanode,
     replica::{Replica, refusal},
@@ -14,8 +14,8 @@ use fusefs_types::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// A leader that is to be started anew has so long to hand over.
-const HAND_OVER: Duration = Duration::from_secs(2);
+/// A leader that is to be restarted has this long to transfer leadership.
+const LEADER_TRANSFER: Duration = Duration::from_secs(2);
 
 impl Metanode {
     /// Makes a blank replica of an old group. The masters give it no vote before this has succeeded, so it must know by
@@ -28,7 +28,7 @@ impl Metanode {
             return Err(FsError::Unavailable.into());
         }
         taken?;
-        if self.settings.planted.joins_unfenced || self.learn_fences_to_join(volume).await {
+        if self.settings.injected.joins_unfenced || self.learn_fences_to_join(volume).await {
             return Ok(NodeReply::Ok);
         }
         Err(FsError::Unavailable.into())
@@ -65,13 +65,13 @@ impl Metanode {
     }
 
     /// Has another replica lead: `to`, or (0) any that is fit.
-    pub(super) async fn hand_over(&self, group: PartitionId, to: ReplicaId) -> Result<NodeReply, Refusal> {
+    pub(super) async fn transfer_leader(&self, group: PartitionId, to: ReplicaId) -> Result<NodeReply, Refusal> {
         let replica = self.member_of(group)?;
-        // Only a leader can answer: a replica that follows another one would confirm what did not happen.
+        // Only a leader can reply: a replica that follows another one would confirm what did not happen.
         replica.lead()?;
         if to != replica.group.spec().replica {
             let to = (to.0 != 0).then_some(to);
-            replica.group.hand_over(to).await.map_err(|e| refusal(&e))?;
+            replica.group.transfer_leader(to).await.map_err(|e| refusal(&e))?;
         }
         Ok(NodeReply::Ok)
     }
@@ -97,7 +97,7 @@ impl Metanode {
         new: ReplicaId,
         end: LogEnd,
     ) -> Result<NodeReply, Refusal> {
-        // The masters repeat the order while the first one is at work.
+        // The masters repeat the command while the first one is running.
         let _changing = self.changing.try_lock().map_err(|_| Refusal::from(FsError::Unavailable))?;
         if let Some(replica) = self.replica(group).filter(|r| r.group.spec().replica == old)
             && !self.learn_lost_fences(&replica).await
@@ -122,7 +122,7 @@ impl Metanode {
         Ok(NodeReply::Ok)
     }
 
-    /// Starts a replica anew from its disk. A leader hands over first, if another replica can lead.
+    /// Restarts a replica from its disk. A leader transfers leadership first, if another replica can lead.
     pub(super) async fn restart_replica(
         self: &Arc<Self>,
         group: PartitionId,
@@ -132,7 +132,7 @@ impl Metanode {
         let task = tokio::spawn(async move {
             if let Some(running) = node.replica(group).filter(|r| r.group.spec().replica == replica) {
                 // Without a successor the others elect one.
-                let _ = tokio::time::timeout(HAND_OVER, running.group.hand_over(None)).await;
+                let _ = tokio::time::timeout(LEADER_TRANSFER, running.group.transfer_leader(None)).await;
             }
             node.host.restart_group(group, replica).await
         });

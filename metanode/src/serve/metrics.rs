@@ -104,13 +104,14 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
     (Metric::gauge("fusefs_replica_stopped", OF, "1 after this replica has stopped because of an error"), |r| {
         u64::from(r.status.stopped.is_some())
     }),
+    (Metric::gauge("fusefs_replica_level", OF, "Feature level of the partition"), |r| r.replica.shared.level().into()),
     (Metric::gauge("fusefs_replica_term", OF, "Raft term"), |r| r.status.term),
     (Metric::gauge("fusefs_replica_applied", OF, "Index of the last applied log entry"), |r| r.status.applied),
     (Metric::gauge("fusefs_replica_unapplied", OF, "Log entries here that are not applied yet"), |r| {
         r.status.last_log.saturating_sub(r.status.applied)
     }),
     (Metric::gauge("fusefs_open_files", OF, "Open files that the leader knows"), |r| {
-        r.replica.holders.lock().len() as u64
+        r.replica.open_files.lock().len() as u64
     }),
     (Metric::gauge("fusefs_oldest_orphan_seconds", OF, "Age of the oldest unfreed deleted file (leader only)"), |r| {
         r.orphan_age.as_secs()
@@ -163,7 +164,7 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
         count(&r.replica.counters.lock_events)
     }),
     (Metric::counter("fusefs_answered_total", OF, "Changes that clients acknowledged under a delegation"), |r| {
-        count(&r.replica.counters.answered)
+        count(&r.replica.counters.write_behind)
     }),
     (Metric::counter("fusefs_answered_batches_total", OF, "Requests that brought such changes"), |r| {
         count(&r.replica.counters.batches)
@@ -172,11 +173,9 @@ const REPLICA: &[MetricRow<ReplicaFigures>] = &[
         count(&r.replica.counters.delegated)
     }),
     (Metric::counter("fusefs_call_backs_total", OF, "Recalls of delegated directories"), |r| {
-        count(&r.replica.counters.call_backs)
+        count(&r.replica.counters.recalls)
     }),
-    (Metric::counter("fusefs_delegations_revoked_total", OF, "Delegations revoked from unresponsive clients"), |r| {
-        count(&r.replica.counters.revokes)
-    }),
+    (Metric::counter("fusefs_delegations_revoked_total", OF, "Always 0: unresponsive clients are evicted"), |_| 0),
     (Metric::counter("fusefs_return_wait_ms_total", OF, "How long requests have waited for such directories"), |r| {
         count(&r.replica.counters.return_wait_ms)
     }),

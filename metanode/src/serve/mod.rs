@@ -1,22 +1,22 @@
-//! Answers to clients, masters and other metanodes.
+//! Serves the requests of clients, masters and other metanodes.
 
-mod answered;
 mod attach;
 mod audit;
-mod call_back;
 mod check;
+mod commands;
 mod limits;
 mod members;
 pub(crate) mod metrics;
 mod open_entry;
-mod orders;
 mod peer;
 mod points;
 mod read;
 mod read_lease;
+mod recall;
 mod reply;
 pub(crate) mod rpc;
 mod spill;
 pub(crate) mod stream;
 mod supersede;
 mod write;
+mod write_behind;

@@ -34,7 +34,9 @@ impl Metanode {
         token: Token,
     ) -> Result<PartReply, Refusal> {
         ReplicaCounters::add(&replica.counters.messages);
-        if self.settings.planted.commits_need_room && matches!(message.step, TxnStep::Commit(_)) && self.room.is_short()
+        if self.settings.injected.commits_need_room
+            && matches!(message.step, TxnStep::Commit(_))
+            && self.room.is_short()
         {
             return Err(FsError::NoSpace.into());
         }
@@ -43,8 +45,8 @@ impl Metanode {
             Ok(_) => Ok(PartReply::default()),
             Err(r) if r.error == FsError::WrongRange => Err(self.wrong_range(replica.volume)),
             Err(r) if r.error == FsError::Conflict => {
-                self.call_back_for(replica, &message.step).await;
-                // The partition has noted this answer: also a copy of the step gets it.
+                self.recall_for(replica, &message.step).await;
+                // The partition has recorded this reply, so a copy of the step gets it too.
                 Err(r)
             }
             Err(r) => Err(r),
@@ -52,7 +54,7 @@ impl Metanode {
     }
 
     /// Has delegated directories returned that are in the way of a step, and waits a little for that.
-    async fn call_back_for(&self, replica: &Replica, step: &TxnStep) {
+    async fn recall_for(&self, replica: &Replica, step: &TxnStep) {
         let asked = match step {
             TxnStep::Prepare(part) | TxnStep::Execute(part) => Asked::Part(part),
             TxnStep::Enlist(ino, _) => Asked::Directory(*ino),

@@ -11,8 +11,8 @@ use crate::{
 use fusefs_data_path::object::{open_whole, read_marker};
 use fusefs_raft_host::GroupSpec;
 use fusefs_types::{
-    FsError, ObjectId, PartitionId,
-    backup::{ImageOrder, PartitionImage, PointStep, ReplicaSeed},
+    Failure, FsError, ObjectId, PartitionId,
+    backup::{ImageRequest, PartitionImage, PointStep, ReplicaSeed},
     cluster::{LogEnd, NodeReply, ReplicaSpec},
     ops::Refusal,
     tree::{TreePage, TreeSum},
@@ -23,7 +23,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-/// How long a seed waits for other changes of this node's replicas before it answers that it is still loading.
+/// How long a seed waits for other changes of this node's replicas before it replies that it is still loading.
 const BUSY_MAX: Duration = Duration::from_millis(500);
 
 impl Metanode {
@@ -34,7 +34,7 @@ impl Metanode {
     ) -> Result<NodeReply, Refusal> {
         let replica = self.replica(group).ok_or(FsError::NotFound)?;
         match step {
-            PointStep::Wake => replica.wake_for_point().await?,
+            PointStep::Wake => replica.barrier().await?,
             PointStep::Hold => return replica.hold().await.map(NodeReply::Held),
             PointStep::Release(stamp) => {
                 let capture = replica.release(stamp).await?;
@@ -45,11 +45,11 @@ impl Metanode {
                 let sum = TreeSum { stored: usage.space(), ..TreeSum::default() };
                 return Ok(NodeReply::Tree(TreePage { sum, ..TreePage::default() }));
             }
-            PointStep::Upload(order) => {
+            PointStep::Upload(request) => {
                 // The replica need not lead any more: what it has captured is committed.
-                let transfer = self.images.join((group, TransferKind::Upload(order.point)), |outcome| {
-                    let (node, capture) = (self.clone(), self.images.take(group, order.stamp)?);
-                    self.spawn_transfer(outcome, async move { node.upload_image(&order, capture).await });
+                let transfer = self.images.join((group, TransferKind::Upload(request.point)), |outcome| {
+                    let (node, capture) = (self.clone(), self.images.take(group, request.stamp)?);
+                    self.spawn_transfer(outcome, async move { node.upload_image(&request, capture).await });
                     Some(())
                 });
                 return Ok(transfer.ok_or(FsError::NotFound)?.poll().await);
@@ -61,7 +61,7 @@ impl Metanode {
     fn spawn_transfer(
         &self,
         outcome: watch::Sender<TransferOutcome>,
-        work: impl Future<Output = Result<PartitionImage, String>> + Send + 'static,
+        work: impl Future<Output = Result<PartitionImage, Failure>> + Send + 'static,
     ) {
         let mut stopping = self.stopping();
         self.tasks.spawn(async move {
@@ -74,16 +74,17 @@ impl Metanode {
         });
     }
 
-    async fn upload_image(&self, order: &ImageOrder, capture: Capture) -> Result<PartitionImage, String> {
+    async fn upload_image(&self, request: &ImageRequest, capture: Capture) -> Result<PartitionImage, Failure> {
         let _turn = self.images.uploads.acquire().await; // it is never closed
-        let name = &order.at.store.name;
-        let store = open_whole(&order.at.store, &order.at.credentials).map_err(|e| format!("store {name}: {e}"))?;
+        let name = &request.at.store.name;
+        let failed = |e: fusefs_data_path::StoreError| e.of(request.at.store.id).within(format!("store {name}"));
+        let store = open_whole(&request.at.store, &request.at.credentials).map_err(failed)?;
         // A directory or an address of this machine may be another one than that of the masters (PROTOCOL 89).
-        let owner = read_marker(&*store).await.map_err(|e| format!("store {name}: {e}"))?;
+        let owner = read_marker(&*store).await.map_err(failed)?;
         if owner != Some(self.identity.cluster) {
-            return Err(format!("as its leader sees store {name}, it is not this cluster's"));
+            return Err(format!("as its leader sees store {name}, it is not this cluster's").into());
         }
-        image::upload(&*store, order, capture, (self.rng.next_u64(), self.is_simulated())).await
+        image::upload(&*store, request, capture, (self.rng.next_u64(), self.is_simulated())).await
     }
 
     pub(super) async fn seed_replica(
@@ -105,28 +106,33 @@ impl Metanode {
         Ok(transfer.ok_or(FsError::Io)?.poll().await)
     }
 
-    async fn load_replica(self: Arc<Self>, spec: ReplicaSpec, seed: ReplicaSeed) -> Result<PartitionImage, String> {
+    async fn load_replica(self: Arc<Self>, spec: ReplicaSpec, seed: ReplicaSeed) -> Result<PartitionImage, Failure> {
         let _turn = self.images.downloads.acquire().await; // it is never closed
         let ReplicaSeed { at, image, rebirth } = seed;
+        let disk = self.host.room().await.ok().flatten();
+        let _room = self.room.claim_disk(image.bytes, disk).map_err(|e| image::disk_failure(&e))?;
         let label = Label::new(spec.volume, &spec.ranges, spec.hash_key).encode();
         let group = GroupSpec { group: spec.partition, replica: spec.replica, members: spec.members.clone(), label };
         let store = open_whole(&at.store, &at.credentials).map_err(|e| format!("store {}: {e}", at.store.name))?;
         let blobs = BlobStore::open(medium(self.blob_dir.as_ref(), &group), self.settings.blob_segment_bytes);
-        let blobs = blobs.map_err(|e| format!("blob directory: {e}"))?;
+        let blobs = blobs.map_err(|e| image::disk_failure(&e).within("blob directory"))?;
         let loaded = image::load(&*store, (at.family, image), blobs, self.is_simulated()).await?;
-        let reborn = self.aside(move || loaded.reborn(&rebirth)).await.map_err(|e| e.to_string())?;
+        let cloned = self.aside(move || loaded.cloned(&rebirth)).await.map_err(|e| e.to_string())?;
         let (state, index) =
-            reborn.map_err(|e| format!("the image {} does not fit: {e}", image.chain.dir(at.family)))?;
+            cloned.map_err(|e| format!("the image {} does not fit: {e}", image.chain.dir(at.family)))?;
         let at = LogEnd { term: image.term.saturating_add(1), index };
         // On a task of its own: a replica that is half created must not be cancelled.
         let node = self.clone();
         let seeded = self.tasks.spawn(async move {
             let _changing = node.changing.lock().await;
             if node.replica(spec.partition).is_none() {
-                node.adopt(node.host.seed_group(group, at, state).await.map_err(|e| e.to_string())?);
+                node.adopt(node.host.seed_group(group, at, state).await.map_err(|error| match error {
+                    fusefs_raft_host::HostError::Io(error) => image::disk_failure(&error),
+                    other => other.to_string().into(),
+                })?);
                 node.meet();
             }
-            Ok(image)
+            Ok::<_, Failure>(image)
         });
         seeded.await.map_err(|e| e.to_string())?
     }

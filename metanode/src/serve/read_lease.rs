@@ -2,7 +2,7 @@
 
 use crate::{
     node::Metanode,
-    replica::{Replica, machine::ReadAnswer},
+    replica::{Replica, machine::DeferredReadReply},
 };
 use fusefs_types::{
     FileKind, Ino, PartitionId, SessionId, Source,
@@ -13,8 +13,8 @@ use futures::future::BoxFuture;
 use std::sync::{Arc, atomic::Ordering};
 
 /// The inline bytes that the reply to a sibling's open will have. None: it is no file with a name.
-fn inline_bytes(answer: &ReadAnswer) -> Option<u64> {
-    let (attr, extents) = match &answer.reply {
+fn inline_bytes(reply: &DeferredReadReply) -> Option<u64> {
+    let (attr, extents) = match &reply.reply {
         ReadReply::Attr(attr) => (attr, &[][..]),
         ReadReply::Extents { attr, extents, .. } => (attr, &extents[..]),
         _ => return None,
@@ -44,7 +44,7 @@ fn inodes_of_reply(reply: &ReadReply) -> Vec<Ino> {
 }
 
 impl Metanode {
-    /// Answers the read as usual. The reply has a lease if one was available before, and nothing changed meanwhile. A
+    /// Serves the read as usual. The reply has a lease if one was available before, and nothing changed meanwhile. A
     /// narrow lease is granted afterwards, because it depends on the reply.
     pub(super) fn read_with_lease<'a>(
         self: &'a Arc<Self>,
@@ -54,11 +54,11 @@ impl Metanode {
         request: ReadLeaseRequest,
     ) -> BoxFuture<'a, Result<ReadReply, Refusal>> {
         Box::pin(async move {
-            // Tenants that are confined to directories of one volume must not delay each other.
+            // Tenants that are confined to directories of one volume must not delay each other with every change.
             let is_confined = !self.limits(&envelope).part.is_empty();
             let token = envelope.token;
             let full = if is_confined { None } else { replica.lease_reads(session, token) };
-            let wants_narrow = full.is_none() && request.accepts_narrow && !is_confined;
+            let wants_narrow = full.is_none() && request.accepts_narrow;
             let offer = if wants_narrow { replica.offer_narrow_lease(session) } else { None };
             let mut inos = if offer.is_some() { inodes_of_read(&read) } else { Vec::new() };
             let (order, file) = (envelope.order, matches!(read, Read::Open { .. }).then(|| read.route().ino));
@@ -67,7 +67,7 @@ impl Metanode {
             let mut opened = Vec::new();
             let has_name = matches!(&reply, ReadReply::Attr(attr) | ReadReply::Extents { attr, .. } if attr.nlink > 0);
             if let Some(ino) = file.filter(|_| has_name) {
-                replica.holders.lock().note_kept(session, ino);
+                replica.open_files.lock().note_kept(session, ino);
                 opened = self.open_siblings(replica, (session, order), &request).await?;
             }
             let lease = if let Some((lease_ms, _)) = full {
@@ -90,25 +90,25 @@ impl Metanode {
         (session, order): (SessionId, u64),
         request: &ReadLeaseRequest,
     ) -> Result<Vec<ReadReply>, Refusal> {
-        let (mut answers, mut room, mut stir) = (Vec::new(), request.sibling_bytes, None);
+        let (mut replies, mut room, mut stir) = (Vec::new(), request.sibling_bytes, None);
         for sibling in &request.siblings {
             // Into the table first, as for any open.
-            let Ok(opened) = replica.holders.lock().open(session, sibling.ino, order) else { continue };
+            let Ok(opened) = replica.open_files.lock().open(session, sibling.ino, order) else { continue };
             stir = stir.max(opened.stir);
-            let answer = replica.group.read(|m| m.read(session, &sibling.open())).ok();
-            match answer.as_ref().and_then(inline_bytes).and_then(|bytes| room.checked_sub(bytes)) {
+            let reply = replica.group.read(|m| m.read(session, &sibling.open())).ok();
+            match reply.as_ref().and_then(inline_bytes).and_then(|bytes| room.checked_sub(bytes)) {
                 Some(left) => {
                     room = left;
-                    replica.holders.lock().note_kept(session, sibling.ino);
-                    answers.extend(answer);
+                    replica.open_files.lock().note_kept(session, sibling.ino);
+                    replies.extend(reply);
                 }
                 None if opened.known => {}
-                None => replica.holders.lock().refused(session, sibling.ino, order, opened.times),
+                None => replica.open_files.lock().refused(session, sibling.ino, order, opened.times),
             }
         }
         replica.stir(session, stir).await?;
-        replica.counters.opened_ahead.fetch_add(answers.len() as u64, Ordering::Relaxed);
-        let load = move || answers.into_iter().filter_map(|answer| answer.load().ok()).collect::<Vec<_>>();
+        replica.counters.opened_ahead.fetch_add(replies.len() as u64, Ordering::Relaxed);
+        let load = move || replies.into_iter().filter_map(|reply| reply.load().ok()).collect::<Vec<_>>();
         Ok(if room == request.sibling_bytes { load() } else { self.aside(load).await? })
     }
 }

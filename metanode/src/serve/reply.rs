@@ -1,4 +1,4 @@
-//! What surrounds an answer: the head with clock and map, the lease when no master can give one, and the way on to the
+//! What surrounds a reply: the head with clock and map, the lease when no master can give one, and forwarding to the
 //! leader for clients and metanodes that do not reach it themselves.
 
 use crate::{
@@ -7,11 +7,10 @@ use crate::{
     replica::Replica,
 };
 use fusefs_types::{
-    FsError, Ino, PartitionId, RangeKey, SessionId, Token, VolumeId,
-    answered::{AnsweredBatch, BatchAnswer},
-    limits,
+    FsError, Ino, PartitionId, RangeKey, SessionId, Token, VolumeId, limits,
     ops::{Envelope, Read, ReadReply, Refusal, Reply, ReplyHead, Write, WriteReply},
     txn::{PartReply, TxnMessage},
+    write_behind::{WriteBehindBatch, WriteBehindReply},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -43,7 +42,7 @@ fn is_led_by<T>(result: &Result<T, Refusal>, named: &str) -> bool {
 }
 
 impl Metanode {
-    /// Answers a client's mutation ([`Metanode::write`]), with a head. If the request asks for it, this node passes it
+    /// Serves a client's mutation ([`Metanode::write`]), with a head. If the request asks for it, this node passes it
     /// on to the leader as it came. The leader authenticates it, and executes it only once.
     pub async fn serve_write(self: &Arc<Self>, envelope: Envelope, write: Write) -> Reply<WriteReply> {
         let (asker, key) = (Asker::of(&envelope), write.route());
@@ -64,7 +63,7 @@ impl Metanode {
         }
     }
 
-    /// The same for a question ([`Metanode::read`]).
+    /// Serves a query ([`Metanode::read`]) with a head, or passes it on as it does a mutation.
     pub async fn serve_read(
         self: &Arc<Self>,
         envelope: Envelope,
@@ -88,24 +87,24 @@ impl Metanode {
         }
     }
 
-    /// The same for operations that a client has answered by itself ([`Metanode::answered`]). Their partition counts
-    /// them, so a second copy is harmless.
-    pub async fn serve_answered(
+    /// Serves write-behind operations ([`Metanode::write_behind`]) with a head, or passes them on as it does a
+    /// mutation. Their partition counts them, so a second copy is harmless.
+    pub async fn serve_write_behind(
         self: &Arc<Self>,
         envelope: Envelope,
         partition: PartitionId,
-        batch: AnsweredBatch,
+        batch: WriteBehindBatch,
         opened: Vec<Ino>,
-    ) -> Reply<BatchAnswer> {
+    ) -> Reply<WriteBehindReply> {
         let (asker, work) = (Asker::of(&envelope), work_in(&batch));
         self.rpcs.add("batch");
         let copy = (!envelope.relay.is_empty()).then(|| (envelope.clone(), batch.clone(), opened.clone()));
-        let (result, busy) = timed(self.answered(envelope, partition, batch, opened)).await;
+        let (result, busy) = timed(self.write_behind(envelope, partition, batch, opened)).await;
         self.sessions.loads.add_batch(asker.session, work, (&result, busy));
         match copy {
             Some((mut envelope, batch, opened)) if is_led_by(&result, &envelope.relay) => {
                 let leader = std::mem::take(&mut envelope.relay);
-                let call = self.outside.pass_answered(&leader, envelope, partition, (&batch, &opened));
+                let call = self.outside.pass_write_behind(&leader, envelope, partition, (&batch, &opened));
                 self.pass(&leader, call).await
             }
             _ => self.reply(&asker, result, |node| node.replica(partition)),
@@ -135,7 +134,7 @@ impl Metanode {
     }
 
     /// Passes a request on, as long as the other metanode can be reached from here: a leader that no metanode reaches
-    /// hands over, and the sender must not wait for it.
+    /// transfers leadership, and the sender must not wait for it.
     pub(crate) async fn pass<T>(&self, leader: &str, pass: impl Future<Output = Reply<T>>) -> Reply<T> {
         let cut_off = async {
             while self.host.reaches(leader) {
@@ -153,10 +152,16 @@ impl Metanode {
         if partition.0 == 0 { self.local(volume, key) } else { self.replica(partition) }
     }
 
-    /// Head of an answer, for a sender with a valid credential only.
+    /// Head of a reply, for a sender with a valid credential only.
     pub fn head(&self, volume: VolumeId) -> ReplyHead {
         let (hlc, level) = (self.seen(volume), self.level(volume));
-        ReplyHead { hlc, map_generation: self.map_generation(volume), lease_ms: 0, level }
+        ReplyHead {
+            hlc,
+            map_generation: self.map_generation(volume),
+            lease_ms: 0,
+            level,
+            time_ns: self.clock.wall_ns(),
+        }
     }
 
     fn reply<T>(

@@ -10,10 +10,10 @@ use axum::{
     routing::{any, get},
 };
 use bytes::Bytes;
-use fusefs_listener::{Audit, Operations, admit_peer, admitted, is_token_of, may_log_refusal};
+use fusefs_listener::{Audit, Operations, admit_peer, is_token_of, may_log_refusal};
 use fusefs_proto::{
-    calls,
-    convert::{answered, master, node, ops, stream, txn},
+    convert::{master, node, ops, stream, txn, write_behind},
+    framed,
     master::v1::{MasterRequest, MasterResponse},
     metanode::v1::{self as pb, metanode_server},
     raft::v1::peer_server::PeerServer,
@@ -26,7 +26,7 @@ use fusefs_types::{
     limits,
     ops::{Envelope, Read, Refusal, Reply, ReplyHead},
 };
-use fusefs_wire::calls::{CallRefusal, Message};
+use fusefs_wire::framed::{CallRefusal, Message};
 use futures::{Stream, StreamExt};
 use std::{
     path::PathBuf,
@@ -38,7 +38,7 @@ use tonic::{
     service::{Interceptor, interceptor::InterceptedService},
 };
 
-/// How long the masters may take for their word about the token of a reader of metrics. Prometheus waits for 10 s.
+/// How long the masters may take to confirm the token of a reader of metrics. Prometheus waits for 10 s.
 const READER_DEADLINE_MS: u32 = 4000;
 
 /// The node behind the port, once its data directory is open.
@@ -71,17 +71,15 @@ impl NodeSlot {
     /// The node. A caller without a credential learns nothing, not even that the node is starting.
     fn node(&self, envelope: &Envelope) -> Result<Arc<Metanode>, Refusal> {
         self.tokens.authenticate(envelope).inspect_err(|_| self.refused(envelope))?;
-        admitted(&self.tokens, envelope);
         self.node.get().cloned().ok_or_else(starting)
     }
 
-    /// The same for what people ask, too: those with an access token of one of these roles. Returns the envelope in
+    /// The node, also for requests from holders of an access token with one of these roles. Returns the envelope in
     /// which the node takes the request.
     async fn node_for(&self, envelope: Envelope, roles: &[AccessRole]) -> Result<(Arc<Metanode>, Envelope), Refusal> {
         match self.node.get() {
             Some(node) => {
                 if let Some(vouched) = node.vouch(&envelope, roles).await? {
-                    admitted(&self.tokens, &envelope);
                     return Ok((node.clone(), vouched));
                 }
             }
@@ -120,10 +118,9 @@ impl NodeSlot {
         tracing::warn!(client = theirs, session = %envelope.session, "refused; this server has {own}");
     }
 
-    /// Passes a call on to the masters. Refuses a call that was passed on before: it would go round in circles.
+    /// Passes a call on to the masters. Refuses a call that was passed on before, because it would loop.
     async fn pass_master(&self, asker: &Envelope, call: MasterCall, hops: u32) -> Result<MasterReply, MasterRefusal> {
         may_ask_masters(&self.tokens, asker)?;
-        admitted(&self.tokens, asker);
         match self.node.get() {
             Some(node) if hops == 0 => node.pass_master(asker, call).await,
             Some(_) => Err(refused(FsError::Invalid, "the call was passed on already")),
@@ -148,7 +145,7 @@ impl NodeSlot {
         Reply { head, result }
     }
 
-    async fn answer_write(&self, request: pb::WriteRequest) -> pb::WriteResponse {
+    async fn reply_to_write(&self, request: pb::WriteRequest) -> pb::WriteResponse {
         let (envelope, write) = match ops::from_write_request(request) {
             Ok(parsed) => parsed,
             // A request beyond a limit gets its errno, not a transport error.
@@ -161,7 +158,7 @@ impl NodeSlot {
         ops::write_response(&reply)
     }
 
-    async fn answer_read(&self, request: pb::ReadRequest) -> pb::ReadResponse {
+    async fn reply_to_read(&self, request: pb::ReadRequest) -> pb::ReadResponse {
         let (envelope, partition, read) = match ops::from_read_request(request) {
             Ok(parsed) => parsed,
             Err(e) => return ops::read_response(&self.reply(VolumeId(0), Err(e.into()))),
@@ -174,38 +171,38 @@ impl NodeSlot {
         ops::read_response(&reply)
     }
 
-    async fn answer_batch(&self, request: pb::AnsweredRequest) -> pb::AnsweredResponse {
-        let (envelope, partition, batch, opened) = match answered::from_request(request) {
+    async fn reply_to_batch(&self, request: pb::WriteBehindRequest) -> pb::WriteBehindResponse {
+        let (envelope, partition, batch, opened) = match write_behind::from_request(request) {
             Ok(parsed) => parsed,
-            Err(e) => return answered::response(&self.reply(VolumeId(0), Err(e.into()))),
+            Err(e) => return write_behind::response(&self.reply(VolumeId(0), Err(e.into()))),
         };
         let reply = match self.node(&envelope) {
-            Ok(node) => node.serve_answered(envelope, partition, batch, opened).await,
+            Ok(node) => node.serve_write_behind(envelope, partition, batch, opened).await,
             Err(r) => self.reply(envelope.volume, Err(r)),
         };
-        answered::response(&reply)
+        write_behind::response(&reply)
     }
 }
 
-/// An answer that goes without HTTP.
-fn message(answer: &impl prost::Message) -> Message {
-    Message::answer(answer.encoded_len(), |out| calls::put(answer, out))
+/// A reply that is sent without HTTP.
+fn message(reply: &impl prost::Message) -> Message {
+    Message::reply(reply.encoded_len(), |out| framed::put(reply, out))
 }
 
 #[tonic::async_trait]
 impl Operations for NodeSlot {
-    async fn answer(&self, kind: u8, request: Bytes) -> Message {
+    async fn reply(&self, kind: u8, request: Bytes) -> Message {
         match kind {
-            calls::WRITE => match calls::read(request) {
-                Ok(request) => message(&self.answer_write(request).await),
+            framed::WRITE => match framed::read(request) {
+                Ok(request) => message(&self.reply_to_write(request).await),
                 Err(_) => Message::refusal(CallRefusal::Unreadable),
             },
-            calls::READ => match calls::read(request) {
-                Ok(request) => message(&self.answer_read(request).await),
+            framed::READ => match framed::read(request) {
+                Ok(request) => message(&self.reply_to_read(request).await),
                 Err(_) => Message::refusal(CallRefusal::Unreadable),
             },
-            calls::ANSWERED => match calls::read(request) {
-                Ok(request) => message(&self.answer_batch(request).await),
+            framed::WRITE_BEHIND => match framed::read(request) {
+                Ok(request) => message(&self.reply_to_batch(request).await),
                 Err(_) => Message::refusal(CallRefusal::Unreadable),
             },
             _ => Message::refusal(CallRefusal::Unknown),
@@ -220,11 +217,11 @@ fn starting() -> Refusal {
 }
 
 fn refused(error: FsError, message: &str) -> MasterRefusal {
-    MasterRefusal { error, message: message.into(), leader: None }
+    MasterRefusal { error, message: message.into(), leader: None, cause: None }
 }
 
 fn invalid<T>(parsed: FsResult<T>) -> Result<T, Status> {
-    parsed.map_err(|e| Status::invalid_argument(e.text()))
+    parsed.map_err(|e| Status::invalid_argument(fusefs_proto::convert::cause::undecodable(e)))
 }
 
 type Events = Pin<Box<dyn Stream<Item = Result<pb::ServerEvent, Status>> + Send>>;
@@ -232,15 +229,18 @@ type Events = Pin<Box<dyn Stream<Item = Result<pb::ServerEvent, Status>> + Send>
 #[tonic::async_trait]
 impl metanode_server::Metanode for NodeSlot {
     async fn write(&self, request: Request<pb::WriteRequest>) -> Result<Response<pb::WriteResponse>, Status> {
-        Ok(Response::new(self.answer_write(request.into_inner()).await))
+        Ok(Response::new(self.reply_to_write(request.into_inner()).await))
     }
 
     async fn read(&self, request: Request<pb::ReadRequest>) -> Result<Response<pb::ReadResponse>, Status> {
-        Ok(Response::new(self.answer_read(request.into_inner()).await))
+        Ok(Response::new(self.reply_to_read(request.into_inner()).await))
     }
 
-    async fn answered(&self, request: Request<pb::AnsweredRequest>) -> Result<Response<pb::AnsweredResponse>, Status> {
-        Ok(Response::new(self.answer_batch(request.into_inner()).await))
+    async fn answered(
+        &self,
+        request: Request<pb::WriteBehindRequest>,
+    ) -> Result<Response<pb::WriteBehindResponse>, Status> {
+        Ok(Response::new(self.reply_to_batch(request.into_inner()).await))
     }
 
     async fn node(&self, request: Request<pb::NodeRequest>) -> Result<Response<pb::NodeResponse>, Status> {
@@ -290,7 +290,7 @@ impl metanode_server::Metanode for NodeSlot {
         let mut from = request.into_inner();
         let (node, envelope) = self.opens(&mut from).await?;
         let opened = node.open_stream(&envelope).map_err(|r| status(&r))?;
-        let answers = opened.answers();
+        let replies = opened.replies();
         let mut stop = node.stopping();
         tokio::spawn(async move {
             loop {
@@ -301,7 +301,7 @@ impl metanode_server::Metanode for NodeSlot {
                 };
                 let Ok(Some(event)) = event else { return };
                 match stream::from_client_event(event) {
-                    Ok(event) => answers.take(event.body),
+                    Ok(event) => replies.take(event.body),
                     Err(_) => return,
                 }
             }
@@ -393,7 +393,7 @@ pub(crate) fn http(slot: NodeSlot) -> Router {
         .with_state(slot)
 }
 
-/// Whether the process answers. Without a token.
+/// Whether the process responds. It needs no token.
 async fn healthz() -> &'static str {
     "ok\n"
 }
@@ -447,7 +447,7 @@ mod tests {
         };
         let (node, peers) = (Arc::default(), Arc::default());
         let slot = NodeSlot { node, peers, tokens: Some(own.clone()).into(), metrics_token_file: None, audit: None };
-        for (credential, roles, answer) in [
+        for (credential, roles, reply) in [
             (own.credential(), vec![], FsError::Unavailable),
             (own.access_token(&claim), vec![AccessRole::Admin], FsError::Unavailable),
             (own.access_token(&claim), vec![AccessRole::Metrics], FsError::Unauthenticated),
@@ -456,7 +456,7 @@ mod tests {
         ] {
             let envelope = Envelope { credential, ..Envelope::default() };
             let refusal = slot.node_for(envelope, &roles).await.err().unwrap();
-            assert_eq!(refusal.error, answer, "{roles:?}");
+            assert_eq!(refusal.error, reply, "{roles:?}");
         }
     }
 }

@@ -5,16 +5,15 @@ use fusefs_meta_state::{Partition, WritePlan};
 use fusefs_types::{
     FileKind, FsError, PartitionId, RangeKey, SessionId, Token,
     cluster::{Fill, SpillTarget},
-    external::IMPORT_LEVEL,
     hooks,
-    ops::{Create, Envelope, GROWTH_LEVEL, NewNode, Read, ReadReply, Refusal, Write, WriteReply},
+    ops::{Create, Envelope, NewNode, Read, ReadReply, Refusal, Write, WriteReply},
     txn::{PartReply, TxnMessage, TxnPart, TxnStep},
 };
 use std::sync::Arc;
 
-/// Planted by tests: no directory is in the partition of its parent, however deep it is.
+/// Injected by tests: no directory is in the partition of its parent, however deep it is.
 const DIRECTORIES_APART: &str = "directories-apart";
-/// Planted by tests: a spilled file can be freed before its create returns, which is then repeated.
+/// Injected by tests: a spilled file can be freed before its create returns, which is then repeated.
 const HOLDS_LATE: &str = "holds-spilled-late";
 
 impl Metanode {
@@ -25,23 +24,18 @@ impl Metanode {
 
     /// Whether a partition puts new inodes of this kind into others because it is too full.
     pub(crate) fn spills(&self, replica: &Replica, node: &NewNode) -> bool {
-        if *node != NewNode::Directory && self.settings.planted.files_apart {
+        if *node != NewNode::Directory && self.settings.injected.files_apart {
             return true;
         }
-        self.fill(replica) >= spilling_fill(node) && self.takers(replica, node).is_some_and(|all| !all.is_empty())
+        self.fill(replica) >= spilling_fill(node) && self.takers(replica).is_some_and(|all| !all.is_empty())
     }
 
     /// The partitions that take an inode for this one. None: the masters name none, because all are open.
-    fn takers(&self, replica: &Replica, node: &NewNode) -> Option<Vec<SpillTarget>> {
-        let level = match node {
-            NewNode::Directory => 0,
-            NewNode::External(_) => IMPORT_LEVEL,
-            _ => GROWTH_LEVEL,
-        };
+    fn takers(&self, replica: &Replica) -> Option<Vec<SpillTarget>> {
         let fill = self.fill(replica);
         let mut targets = self.advice.targets(replica.volume, fill)?;
         let is_other = |target: &SpillTarget| target.partition != replica.id || fill == Fill::Open;
-        targets.retain(|target| is_other(target) && target.level.min(replica.shared.level()) >= level);
+        targets.retain(is_other);
         Some(targets)
     }
 
@@ -49,14 +43,14 @@ impl Metanode {
     pub(super) async fn spill(self: &Arc<Self>, replica: &Replica, write: &Write, plan: WritePlan) -> Option<RangeKey> {
         let Write::Create(x) = write else { return None };
         let is_apart = match x.node {
-            NewNode::Directory => hooks::planted(DIRECTORIES_APART),
-            _ => self.settings.planted.files_apart && replica.shared.level() >= GROWTH_LEVEL,
+            NewNode::Directory => hooks::injected(DIRECTORIES_APART),
+            _ => self.settings.injected.files_apart,
         };
         let is_new = || replica.group.read(|m| m.partition().is_ok_and(|p| p.find(x.parent, &x.name).is_none()));
         if plan == WritePlan::Local && !((is_apart || self.fill(replica) >= spilling_fill(&x.node)) && is_new()) {
             return None;
         }
-        let named = self.takers(replica, &x.node).filter(|_| !is_apart);
+        let named = self.takers(replica).filter(|_| !is_apart);
         let is_unknown = |target: &SpillTarget| self.maps.owner(replica.volume, target.key).is_none();
         // Simulated nodes have no task that keeps their maps fresh.
         let is_old = is_apart && self.maps.in_doubt(replica.volume);
@@ -99,12 +93,12 @@ impl Metanode {
         if !is_attached() && token != Token::default() {
             let _ = self.attach_reader(replica, session, token).await; // then `open_spilled` tries again
         }
-        if self.settings.planted.opens_no_spilled || hooks::planted(HOLDS_LATE) || !is_attached() {
+        if self.settings.injected.opens_no_spilled || hooks::injected(HOLDS_LATE) || !is_attached() {
             return Ok(());
         }
         // The step is done, so any failure must have it sent again, and not abort the transaction.
         replica.lead().map_err(|_| FsError::Unavailable)?;
-        let Ok(opened) = replica.holders.lock().open(session, attr.ino, 0) else { return Ok(()) };
+        let Ok(opened) = replica.open_files.lock().open(session, attr.ino, 0) else { return Ok(()) };
         replica.stir(session, opened.stir).await.map_err(|_| FsError::Unavailable.into())
     }
 
@@ -121,12 +115,12 @@ impl Metanode {
     ) -> Result<WriteReply, Refusal> {
         let gone = |e: FsError| Refusal::from(if e == FsError::NotFound { FsError::Stale } else { e });
         match result {
-            Ok(_) if self.settings.planted.opens_no_spilled => result,
+            Ok(_) if self.settings.injected.opens_no_spilled => result,
             Ok(WriteReply::Created { attr, existed: false, .. }) if !replica.shared.owns(attr.ino.into()) => {
                 let open = Read::Open { ino: attr.ino, write: false, name: None, beyond: None };
                 let asker = Envelope { session, token: envelope.token, order: envelope.order, ..Envelope::default() };
                 match self.ask_as(replica.volume, &asker, &open).await {
-                    Err(e) if hooks::planted(HOLDS_LATE) => Err(gone(e)),
+                    Err(e) if hooks::injected(HOLDS_LATE) => Err(gone(e)),
                     // The create has happened, and must not be repeated.
                     Ok(_) | Err(FsError::NotFound) => result,
                     Err(e) => Err(e.into()),

@@ -1,11 +1,11 @@
-//! A client's event stream, without gRPC: who may open it, and what its answers do.
+//! A client's event stream, without gRPC: who may open it, and what the client's replies do.
 
 use crate::node::Metanode;
 use fusefs_types::{
     FsError, Ino, SessionId, VolumeId,
     auth::Principal,
     ops::{Envelope, Refusal},
-    stream::{ClientBody, NO_LIST, ServerEvent},
+    stream::{ClientBody, ServerEvent},
 };
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::mpsc;
@@ -23,7 +23,7 @@ pub struct EventStream {
 
 /// The client's side of the same stream.
 #[derive(Clone)]
-pub struct EventAnswers {
+pub struct EventReplies {
     node: Arc<Metanode>,
     session: SessionId,
     volume: VolumeId,
@@ -40,9 +40,9 @@ impl Metanode {
             return Err(FsError::Invalid.into());
         }
         let (number, events) = self.events.open(session, envelope.token.incarnation);
-        // Questions that waited for this session go out now.
+        // Queries that waited for this session go out now.
         self.all().iter().filter(|r| r.volume == volume).for_each(|r| r.slow_wake.notify_one());
-        if !self.settings.planted.attaches_late {
+        if !self.settings.injected.attaches_late {
             self.tasks.spawn(self.clone().attach_ahead(session, envelope.token, volume));
         }
         Ok(EventStream { node: self.clone(), session, volume, number, events })
@@ -51,8 +51,8 @@ impl Metanode {
 
 impl EventStream {
     /// Handle for what the client says.
-    pub fn answers(&self) -> EventAnswers {
-        EventAnswers { node: self.node.clone(), session: self.session, volume: self.volume }
+    pub fn replies(&self) -> EventReplies {
+        EventReplies { node: self.node.clone(), session: self.session, volume: self.volume }
     }
 }
 
@@ -62,31 +62,29 @@ impl Drop for EventStream {
     }
 }
 
-impl EventAnswers {
-    /// Takes one event of the client. An answer that finds no leader is dropped: the next leader asks again.
+impl EventReplies {
+    /// Takes one event of the client. A reply that finds no leader is dropped: the next leader asks again.
     pub fn take(&self, body: ClientBody) {
-        let (ClientBody::Holders { group, term, .. } | ClientBody::OpenFiles { group, term, .. }) = &body else {
+        let (ClientBody::HeldInodes { group, term, .. } | ClientBody::OpenFiles { group, term, .. }) = &body else {
             return;
         };
         let Some(replica) = self.node.replica(*group).filter(|r| r.volume == self.volume) else { return };
         if replica.lead() != Ok(*term) {
             return;
         }
-        let mut holders = replica.holders.lock();
+        let mut open_files = replica.open_files.lock();
         match body {
-            // An earlier version of the client, which does not know the question for everything.
-            ClientBody::Holders { asked, .. } if asked.is_empty() => holders.not_listed(self.session, NO_LIST),
-            ClientBody::Holders { asked, held, order, .. } => {
-                holders.claimed(self.session, &held);
+            ClientBody::HeldInodes { asked, held, order, .. } => {
+                open_files.claimed(self.session, &held);
                 let held: BTreeSet<Ino> = held.into_iter().collect();
                 let closed: Vec<Ino> = asked.into_iter().filter(|ino| !held.contains(ino)).collect();
-                holders.answered(self.session, &closed, order);
+                open_files.replied(self.session, &closed, order);
             }
-            ClientBody::OpenFiles { order, inos, doubt: 0, .. } => holders.listed(self.session, &inos, order),
-            ClientBody::OpenFiles { doubt, .. } => holders.not_listed(self.session, doubt),
+            ClientBody::OpenFiles { order, inos, doubt: 0, .. } => open_files.listed(self.session, &inos, order),
+            ClientBody::OpenFiles { doubt, .. } => open_files.not_listed(self.session, doubt),
             ClientBody::Nothing => {}
         }
-        drop(holders);
+        drop(open_files);
         replica.slow_wake.notify_one();
     }
 }

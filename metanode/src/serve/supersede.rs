@@ -11,7 +11,7 @@ use fusefs_types::{
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep_until};
 
-/// Pauses for the answers of sessions, in ms. Together they outlast the second within which a close is told.
+/// Pauses for the replies of sessions, in ms. Together they outlast the second within which a close is reported.
 const PAUSES_MS: [u64; 6] = [5, 20, 75, 200, 400, 800];
 
 impl Metanode {
@@ -32,7 +32,7 @@ impl Metanode {
                 sleep_until(Instant::now() + Duration::from_millis(100)).await;
                 is_in_doubt = replica.internal(Internal::TermStart, Hlc(0)).await.is_err();
             }
-            replica.holders.lock().readmit(ino, term);
+            replica.open_files.lock().readmit(ino, term);
             begun
         });
         task.await.map_err(|_| FsError::Unavailable)?
@@ -44,7 +44,7 @@ impl Metanode {
         let mut pauses = PAUSES_MS.into_iter();
         loop {
             let term = replica.lead()?;
-            if hooks::planted("supersedes-open") {
+            if hooks::injected("supersedes-open") {
                 return Ok(term);
             }
             let Judgement { ask, list, .. } = match try_withhold(replica, x)? {
@@ -52,12 +52,12 @@ impl Metanode {
                 Err(doubts) => doubts,
             };
             let Some(pause) = pauses.next().map(Duration::from_millis) else {
-                // A dead mount never answers, and it counts as holding all files that it has kept or opened ahead.
+                // A dead mount never replies, and it counts as holding all files that it has kept or opened ahead.
                 replica.note_blockers(ask.into_keys().chain(list.into_iter().map(|(session, _)| session)));
                 return Err(FsError::InUse.into());
             };
             for (session, inos) in ask {
-                self.events.send(session, ServerBody::HoldersAsked { group: replica.id, term, inos });
+                self.events.send(session, ServerBody::HeldInodesQuery { group: replica.id, term, inos });
             }
             for (session, after) in list {
                 self.events.send(session, ServerBody::OpenFilesAsked { group: replica.id, term, after });
@@ -68,9 +68,13 @@ impl Metanode {
 }
 
 fn try_withhold(replica: &Replica, x: &Supersede) -> FsResult<Result<u64, Judgement>> {
-    let mut holders = replica.holders.lock();
+    let mut open_files = replica.open_files.lock();
     replica.group.read(|m| {
         let p = m.partition()?;
-        if p.lent(x.entry.parent).is_some() { Err(FsError::Conflict) } else { Ok(holders.withhold(p, x.ino)) }
+        if p.delegated_dir(x.entry.parent).is_some() {
+            Err(FsError::Conflict)
+        } else {
+            Ok(open_files.withhold(p, x.ino))
+        }
     })
 }

@@ -8,8 +8,7 @@ use crate::{
 };
 use bytes::Bytes;
 use fusefs_meta_state::{
-    Asked, InternalReply, Partition, WantedLock, WritePlan, level_of_write, ops::copy_queue::Uncopied,
-    session::Admission,
+    Asked, InternalReply, Partition, WantedLock, WritePlan, ops::copy_queue::Uncopied, session::Admission,
 };
 use fusefs_types::{
     FsError, Hlc, Ino, SessionId,
@@ -27,7 +26,7 @@ use tokio::{sync::SemaphorePermit, time::Instant};
 
 /// Longest time a request is worked on here, whatever its deadline.
 const REQUEST_MAX: Duration = Duration::from_secs(10);
-/// How long conflicts are retried here before the client hears of one.
+/// How long conflicts are retried here before the client receives one.
 const CONFLICT_BUDGET: Duration = Duration::from_millis(500);
 
 /// A create of a file while it is under way: the creator holds the new inode open without ever asking to open it.
@@ -44,8 +43,8 @@ impl<'a> CreateInFlight<'a> {
             return Ok(CreateInFlight(None));
         }
         let (number, stir) = {
-            let mut holders = replica.holders.lock();
-            holders.creating(session, replica.shared.last(), envelope.order)
+            let mut open_files = replica.open_files.lock();
+            open_files.creating(session, replica.shared.last(), envelope.order)
         };
         let mut create = CreateInFlight(Some((replica, number)));
         // The create itself ends what the log says about a resting session, but not a `Rest` that is still under way.
@@ -69,7 +68,7 @@ impl<'a> CreateInFlight<'a> {
     }
     fn end(&mut self, ino: Option<Ino>, unknown: bool) {
         if let Some((replica, number)) = self.0.take() {
-            replica.holders.lock().created(number, ino, unknown);
+            replica.open_files.lock().created(number, ino, unknown);
         }
     }
 }
@@ -97,7 +96,7 @@ fn nothing(instead_of: &Write) -> Write {
 /// Refuses a mutation for want of room, or because a replica of an earlier version would stop at it. Another copy of
 /// the request may be on its way, to this leader or the next one: so the refusal is logged under the operation's id,
 /// and the first copy in the log decides. A node without room keeps a little free for such entries. Conflict: the
-/// mutation was executed; asked again it has its answer.
+/// mutation was executed, and a retry gets its reply.
 async fn refuse(replica: &Replica, caller: &Caller, write: &Write, why: FsError) -> Refusal {
     match replica.client(caller.clone(), nothing(write), Hlc(0)).await {
         Err(r) if r.error == FsError::FingerprintMismatch => FsError::Conflict.into(),
@@ -106,21 +105,12 @@ async fn refuse(replica: &Replica, caller: &Caller, write: &Write, why: FsError)
     }
 }
 
-/// Refuses a mutation that the partition does not support now.
-async fn refuse_unknown(replica: &Replica, caller: &Caller, write: &Write) -> Refusal {
-    match write {
-        Write::Rename(_) => refuse(replica, caller, write, FsError::Invalid).await,
-        _ if write.is_staged() => refuse_staging(replica, caller, write).await,
-        _ => refuse(replica, caller, write, FsError::NotSupported).await,
-    }
-}
-
 /// Has the client upload the bytes instead. It commits them under a new operation, so the refusal is logged: a late
 /// copy of this request must not write them too. Only a synchronous append keeps its operation for the second try.
 async fn refuse_staging(replica: &Replica, caller: &Caller, write: &Write) -> Refusal {
     ReplicaCounters::add(&replica.counters.staging_refusals);
     match write {
-        Write::Append(x) if !x.answered => FsError::UseObject.into(),
+        Write::Append(x) if !x.acknowledged => FsError::UseObject.into(),
         _ => refuse(replica, caller, write, FsError::UseObject).await,
     }
 }
@@ -131,7 +121,7 @@ async fn mismatch(replica: &Replica, caller: &Caller, write: &Write) -> Result<W
         (Err(r), _) if r.error.code() >= FsError::NotLeader.code() => Err(r),
         (_, Some(wanted)) => Ok(kept_back(&wanted)),
         // These are never refused for want of room. Since then the partition has learnt them.
-        _ if matches!(write, Write::SetAttr(_) | Write::Recall(_)) => Err(FsError::NotSupported.into()),
+        _ if matches!(write, Write::SetAttr(_) | Write::Untrash(_)) => Err(FsError::NotSupported.into()),
         _ if write.inline_bytes() > 0 => Err(FsError::UseObject.into()),
         _ => Err(FsError::NoSpace.into()),
     }
@@ -157,7 +147,7 @@ fn shares_imported_data(replica: &Replica, caller: &Caller, write: &Write) -> bo
     replica.group.read(|m| m.partition().is_ok_and(is_refused))
 }
 
-/// The answer to an attempt at a lock that earlier calls come before: as if a lock was in the way.
+/// The reply to an attempt at a lock that earlier calls come before: as if a lock was in the way.
 fn kept_back(wanted: &WantedLock) -> WriteReply {
     WriteReply::LockBlocked(wanted.as_held())
 }
@@ -173,6 +163,10 @@ impl Metanode {
         let replica = self.owner(envelope.volume, write.route())?;
         replica.lead()?;
         replica.check_fence(session)?;
+        // Read-only mounts go on, and may lock what they read.
+        if !matches!(write, Write::SetLock(_)) {
+            self.takeovers.check(replica.volume)?;
+        }
         ReplicaCounters::add(&replica.counters.writes);
         replica.counters.written_bytes.fetch_add(data_in(&write), Ordering::Relaxed);
         let caller = Caller { session, token: envelope.token, op, acks: envelope.acks.clone() };
@@ -186,8 +180,9 @@ impl Metanode {
             replica.note_release(session, &write);
             let result = self.attempt(&replica, &envelope, &caller, &write, end).await;
             create.settle(&result);
-            if let (&Write::SetLock(SetLock { ino, owner, start, end, op, .. }), Ok(WriteReply::LockBlocked(_))) =
-                (&write, &result)
+            if let Write::SetLock(SetLock { ino, owner, start, end, op, .. }) = write
+                && op != LockOp::Unlock
+                && matches!(result, Ok(WriteReply::LockBlocked(_)) | Err(Refusal { error: FsError::NoLocks, .. }))
             {
                 replica.note_refused(&WantedLock { ino, session, owner, start, end, write: op == LockOp::Write });
             }
@@ -209,8 +204,8 @@ impl Metanode {
                 Ok(WriteReply::Locked { attr, .. }) => {
                     return Ok(WriteReply::Locked { attr, quiet_ms: replica.locks_quiet_ms(session, attr.ino) });
                 }
-                Ok(WriteReply::Delegated(given)) => return replica.lend(given),
-                // This answer does not renew the delegation, so the leader need not note that it has heard of it.
+                Ok(WriteReply::Delegated(given)) => return replica.grant(given),
+                // This reply does not renew the delegation, so the leader need not note the contact.
                 Ok(WriteReply::DelegatedEmpty(all)) => {
                     replica.counters.delegated.fetch_add(all.len() as u64, Ordering::Relaxed);
                     return Ok(WriteReply::DelegatedEmpty(all));
@@ -236,8 +231,8 @@ impl Metanode {
         end: Instant,
     ) -> Result<WriteReply, Refusal> {
         let is_unsafe = asks_for_shared_root(replica, caller, write) || shares_imported_data(replica, caller, write);
-        if level_of_write(write) > replica.shared.level() || is_unsafe {
-            return Err(refuse_unknown(replica, caller, write).await);
+        if write.level() > replica.shared.level() || is_unsafe {
+            return Err(refuse(replica, caller, write, FsError::NotSupported).await);
         }
         let (plan, running) = replica.group.read(|m| {
             let p = m.partition()?;
@@ -265,7 +260,7 @@ impl Metanode {
         }
         let delegates = matches!(write, Write::Delegate(_) | Write::DelegateEmpty(_));
         if running.is_none() && delegates && (replica.is_ahead() || self.is_tight(replica)) {
-            // The delegate's time would run away from the partition's, and each of its answers be wrong; or it would
+            // The delegate's time would drift from the partition's, and each of its local replies be wrong; or it would
             // bring more than there is room for. After this error it asks for no directory here for a while.
             return Err(refuse(replica, caller, write, FsError::NoSpace).await);
         }
@@ -292,7 +287,7 @@ impl Metanode {
             }
         };
         match begun {
-            InternalReply::Answer { result, .. } => Ok(result?),
+            InternalReply::Reply { result, .. } => Ok(result?),
             InternalReply::Begun(txn) => self.await_reply(replica, caller, txn, end).await,
             _ => Err(FsError::Io.into()),
         }

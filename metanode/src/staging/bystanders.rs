@@ -21,7 +21,7 @@ const BACKLOG_BYTES: u64 = 16 << 20;
 const BACKLOG_AFTERMATH: Duration = Duration::from_secs(60);
 /// A session that has tried to stage within this time is no bystander.
 const STAGER_FOR: Duration = Duration::from_secs(10);
-/// Debts lapse when no bystander has committed for this long.
+/// Debts expire when no bystander has committed for this long.
 const BYSTANDER_FOR: Duration = Duration::from_secs(3);
 /// Sessions of each kind that are remembered.
 const SESSIONS_MAX: usize = 1024;

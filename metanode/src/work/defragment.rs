@@ -8,7 +8,7 @@ use super::{
 use async_trait::async_trait;
 use fusefs_jobs::{Attempts, BackgroundJob, JobResult, Setback};
 use fusefs_meta_state::gc::fragments::{WINDOW_BYTES, to_rewrite};
-use fusefs_types::{Extent, Hlc, Ino, ops::STAGING_LEVEL, txn::PackedExtent};
+use fusefs_types::{Extent, Hlc, Ino, txn::PackedExtent};
 use std::{collections::VecDeque, sync::atomic::Ordering};
 use tokio::time::Instant;
 
@@ -36,8 +36,7 @@ impl BackgroundJob for DefragmentJob<'_> {
     async fn step(&mut self, _: &Attempts) -> JobResult {
         let (cx, replica) = (self.cx, self.cx.replica);
         let rests = self.last.is_some_and(|at| at.elapsed() < pause_min(cx.settings()));
-        // Below the level, a pack would not merge the extents.
-        if self.files.is_empty() && !rests && replica.shared.level() >= STAGING_LEVEL {
+        if self.files.is_empty() && !rests {
             self.last = Some(Instant::now());
             let since_ms = replica.boot_ms().saturating_sub(cx.settings().object_grace_ms);
             self.files = replica.candidates.lock().take_idle(since_ms, replica.shared.staged() > 0).into();

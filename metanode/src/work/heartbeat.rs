@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 /// Longest reason of a stopped replica in a heartbeat.
 const FAILED_CHARS_MAX: usize = 200;
-/// Orders that this metanode knows: those of moves, secrets with limits, and advice ([`Heartbeat::orders`]).
+/// Commands that this metanode knows: those of moves, secrets with limits, and advice ([`Heartbeat::orders`]).
 const ORDERS: u32 = 3;
 
 /// To count the bytes on the disk takes some system calls for each replica. So a node with more replicas than this
@@ -78,12 +78,13 @@ impl Metanode {
                     self.moved(nodes);
                     addresses = *digest;
                 }
+                Ok(MasterReply::Suspended(all)) => self.sessions.set_suspended(all),
                 Ok(MasterReply::Advice(advice)) => self.advice.take(advice),
                 Err(e) if e.error == FsError::NotFound => known = false,
                 Err(e)
                     if matches!(e.error, FsError::Unauthenticated | FsError::WrongCluster)
                         && !known
-                        && !self.settings.planted.stays_removed =>
+                        && !self.settings.injected.stays_removed =>
                 {
                     return Err(StartError::Refused(e.message.clone()));
                 }
@@ -95,6 +96,7 @@ impl Metanode {
             }
             silent = result.is_err();
             if !silent {
+                self.takeovers.note_masters();
                 super::blockers::report(&self).await;
             }
         }
@@ -171,6 +173,7 @@ impl Metanode {
             sessions: self.sessions.take_heard(),
             orders: ORDERS,
             zone: self.settings.zone.clone(),
+            suspended: self.sessions.suspension_digest(),
         }
     }
 }

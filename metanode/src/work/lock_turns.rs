@@ -23,7 +23,7 @@ pub(super) async fn tell_unlocked(node: Arc<Metanode>, replica: Arc<Replica>) {
             let turns = replica.lock_queue(|queue, p, (_, now_ms)| queue.turns(p, ino, now_ms));
             // A replica that does not lead has no calls to tell: they are with the leader.
             for wanted in turns.unwrap_or_default() {
-                due.entry(wanted.session).or_default().push(LockTurn { ino, owner: Some(wanted.owner) });
+                due.entry(wanted.session).or_default().push(LockTurn { ino, owner: wanted.owner });
             }
         }
         for (session, turns) in due {

@@ -63,22 +63,22 @@ async fn write_maps(node: &Metanode, dir: &Path, maps: &[Arc<VolumeMap>], writte
     result
 }
 
-/// The newest maps of all volumes that have a replica here. `asked`: when the masters last answered for each.
+/// The newest maps of all volumes that have a replica here. `asked`: when the masters last replied for each.
 async fn maps_here(node: &Metanode, asked: &mut BTreeMap<VolumeId, Instant>) -> Vec<Arc<VolumeMap>> {
     let here = volumes(node);
     asked.retain(|volume, _| here.contains(volume));
     for volume in &here {
         // Once in any case: what was on the disk may be old.
-        let answered = |at: &Instant| at.elapsed() < ASK_EVERY || !node.maps.in_doubt(*volume);
-        if asked.get(volume).is_some_and(answered) {
+        let replied = |at: &Instant| at.elapsed() < ASK_EVERY || !node.maps.in_doubt(*volume);
+        if asked.get(volume).is_some_and(replied) {
             continue;
         }
         match node.refresh_map(*volume).await {
-            Err(error) if error.is_retryable() => break, // no master answers for the other volumes either
+            Err(error) if error.is_retryable() => break, // no master replies for the other volumes either
             Ok(()) | Err(_) => drop(asked.insert(*volume, Instant::now())),
         }
     }
-    // Looked up anew: while the masters answered, a replica of another volume may have come, and its map.
+    // Looked up anew: while the masters replied, a replica of another volume may have come, and its map.
     let here = volumes(node);
     node.maps.keep(&here);
     here.iter().filter_map(|volume| node.maps.get(*volume)).collect()

@@ -13,6 +13,7 @@ mod hot_data;
 mod lock_turns;
 mod maps;
 mod orphans;
+mod ownership;
 mod pack_sources;
 mod packs;
 mod permits;
@@ -25,14 +26,15 @@ use ages::Ages;
 use context::ReplicaContext;
 use fusefs_jobs::{JobBoard, JobKind, JobRunner};
 use fusefs_types::problems::NOT_PACKED;
+use futures::future::join;
 use parking_lot::Mutex;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep_until, timeout};
 use transactions::TxnDriver;
 
-/// Ticks between two rounds for a partition that sleeps.
+/// Ticks between two rounds for a hibernating partition.
 /// By default, its timed work can therefore start 2 s late.
-const ASLEEP_TICKS: u32 = 8;
+const HIBERNATING_TICKS: u32 = 8;
 /// The same for its followers, which only take note of the time.
 const FOLLOWER_TICKS: u32 = 40;
 
@@ -52,6 +54,9 @@ impl Metanode {
     /// `kept`: the directory for partition maps, and what it has.
     pub(crate) fn start_node_work(self: &Arc<Self>, kept: Option<(PathBuf, Written)>) {
         self.tasks.spawn(disk::watch_disk(self.clone()));
+        if !self.stores.is_simulated() {
+            self.tasks.spawn(ownership::watch_stores(self.clone()));
+        }
         if let Some((dir, written)) = kept {
             self.tasks.spawn(maps::keep_maps(self.clone(), dir, written));
         }
@@ -84,16 +89,16 @@ async fn run_jobs(node: Arc<Metanode>, replica: Arc<Replica>) {
         biased;
         _ = stopping.wait_for(|s| *s) => {}
         () = replica.stop.cancelled() => {}
-        () = running => {}
+        ((), ()) = join(replica.reach_floor(), running) => {}
     }
 }
 
-/// Waits for the next round of background work, which nothing has asked for. A partition that sleeps needs few: only
-/// what waits for time to pass can be due. The round after its sleep begins at once.
+/// Waits for the next round of background work, which nothing has asked for. A hibernating partition needs few: only
+/// what waits for time to pass can be due. The round after its hibernation begins at once.
 async fn next_round(replica: &Replica, tick: Duration) {
-    if replica.group.is_asleep() {
-        // All that sleep have their rounds together: to wake a thread for each costs more than the round.
-        let ticks = if replica.leads() { ASLEEP_TICKS } else { FOLLOWER_TICKS };
+    if replica.group.is_hibernating() {
+        // Hibernating partitions have their rounds together: waking a thread for each costs more than the round.
+        let ticks = if replica.leads() { HIBERNATING_TICKS } else { FOLLOWER_TICKS };
         let every_ms = u64::try_from((ticks * tick).as_millis()).unwrap_or(u64::MAX).max(1);
         let pause = Duration::from_millis(every_ms - replica.boot_ms() % every_ms);
         let _ = timeout(pause, replica.group.awake()).await; // after either it is time

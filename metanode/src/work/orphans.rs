@@ -21,15 +21,15 @@ const LOOKS: usize = 4096;
 const ASK_AFTER: Duration = Duration::from_secs(2);
 /// A session that said to hold an orphan is asked again: what it told a deposed leader is lost.
 const ASK_AGAIN: Duration = Duration::from_secs(60);
-/// Between two questions for everything that a session holds, while orphans wait for the answer.
+/// Pause between two queries for everything that a session holds, while orphans wait for the reply.
 const LIST_AGAIN: Duration = Duration::from_secs(1);
 /// How long a session opens nothing before the log says what it holds.
 const REST_EVERY: Duration = Duration::from_secs(10);
-/// Inodes in one question.
-const QUESTION_MAX: usize = 1024;
+/// Inodes in one query.
+const QUERY_MAX: usize = 1024;
 
-/// A question that waits for its time or its answer.
-struct Question {
+/// A query that waits for its time or its reply.
+struct OpenFileQuery {
     since: Instant,
     /// Stream on which it was asked, and when.
     asked: Option<(u64, Instant)>,
@@ -45,7 +45,7 @@ struct Rounds {
     walk: u64,
     /// Oldest orphan of this walk.
     oldest: Option<Hlc>,
-    questions: BTreeMap<(SessionId, Ino), Question>,
+    queries: BTreeMap<(SessionId, Ino), OpenFileQuery>,
     lists: BTreeMap<SessionId, (u64, Instant)>,
     rested: Option<Instant>,
     /// The stream on which each session was asked about the kept files of its earlier clients.
@@ -64,16 +64,15 @@ impl Rounds {
     ) -> Vec<Ino> {
         let mut due = Vec::new();
         for ino in inos {
-            let fresh = Question { since: now, asked: None, walk: 0 };
-            let question = self.questions.entry((session, *ino)).or_insert(fresh);
-            question.walk = self.walk;
-            let Some(stream) = stream.filter(|_| now.duration_since(question.since) >= ASK_AFTER || is_kept(*ino))
-            else {
+            let fresh = OpenFileQuery { since: now, asked: None, walk: 0 };
+            let query = self.queries.entry((session, *ino)).or_insert(fresh);
+            query.walk = self.walk;
+            let Some(stream) = stream.filter(|_| now.duration_since(query.since) >= ASK_AFTER || is_kept(*ino)) else {
                 continue;
             };
-            let known = question.asked.is_some_and(|(s, at)| s == stream && now.duration_since(at) < ASK_AGAIN);
-            if !known && due.len() < QUESTION_MAX {
-                question.asked = Some((stream, now));
+            let known = query.asked.is_some_and(|(s, at)| s == stream && now.duration_since(at) < ASK_AGAIN);
+            if !known && due.len() < QUERY_MAX {
+                query.asked = Some((stream, now));
                 due.push(*ino);
             }
         }
@@ -113,8 +112,8 @@ impl OrphansJob<'_> {
         let from = self.rounds.from;
         let look = {
             // The table first: a state from before a session attached would say that the session has ended.
-            let mut holders = self.cx.replica.holders.lock();
-            self.cx.replica.group.read(|m| Ok::<_, Refusal>(holders.look(m.partition()?, from, LOOKS)))?
+            let mut open_files = self.cx.replica.open_files.lock();
+            self.cx.replica.group.read(|m| Ok::<_, Refusal>(open_files.look(m.partition()?, from, LOOKS)))?
         };
         let Judgement { term, free, ask, list, oldest, next } = look;
         self.rounds.oldest = [self.rounds.oldest, oldest].into_iter().flatten().min();
@@ -125,7 +124,7 @@ impl OrphansJob<'_> {
         self.rounds.from = next.unwrap_or(Ino(0));
         if next.is_none() {
             let walk = self.rounds.walk;
-            self.rounds.questions.retain(|_, q| q.walk == walk);
+            self.rounds.queries.retain(|_, q| q.walk == walk);
             self.rounds.walk += 1;
             self.cx
                 .replica
@@ -139,25 +138,25 @@ impl OrphansJob<'_> {
         // A large file goes in several commands; until then it opens for no session.
         let gone = self.cx.replica.group.read(|m| {
             let p = m.partition()?;
-            Ok::<_, Refusal>(free.into_iter().filter(|ino| !p.is_nameless(*ino)).collect::<Vec<_>>())
+            Ok::<_, Refusal>(free.into_iter().filter(|ino| !p.is_orphaned(*ino)).collect::<Vec<_>>())
         })?;
-        self.cx.replica.holders.lock().freed(&gone);
+        self.cx.replica.open_files.lock().freed(&gone);
         Ok(true)
     }
 
     fn ask_about(&mut self, session: SessionId, inos: &[Ino]) {
-        let is_kept = |ino| self.cx.replica.holders.lock().may_keep(session, ino);
+        let is_kept = |ino| self.cx.replica.open_files.lock().may_keep(session, ino);
         let due = self.rounds.due(session, self.cx.events().number(session), inos, is_kept, Instant::now());
         if !due.is_empty() {
             self.cx
                 .events()
-                .send(session, ServerBody::HoldersAsked { group: self.cx.replica.id, term: self.term, inos: due });
+                .send(session, ServerBody::HeldInodesQuery { group: self.cx.replica.id, term: self.term, inos: due });
         }
     }
 
     /// Otherwise each restart of a client would leave its kept files in the table until the session ends.
     fn ask_about_inherited(&mut self) {
-        let (group, sessions) = (self.cx.replica.id, self.cx.replica.holders.lock().sessions());
+        let (group, sessions) = (self.cx.replica.id, self.cx.replica.open_files.lock().sessions());
         let asked = std::mem::take(&mut self.rounds.heirs);
         for session in sessions {
             let Some((stream, client)) = self.cx.events().client(session) else { continue };
@@ -165,9 +164,9 @@ impl OrphansJob<'_> {
             if asked.get(&session) == Some(&stream) {
                 continue;
             }
-            let inos = self.cx.replica.holders.lock().inherited(session, client);
-            for inos in inos.chunks(QUESTION_MAX).map(<[Ino]>::to_vec) {
-                self.cx.events().send(session, ServerBody::HoldersAsked { group, term: self.term, inos });
+            let inos = self.cx.replica.open_files.lock().inherited(session, client);
+            for inos in inos.chunks(QUERY_MAX).map(<[Ino]>::to_vec) {
+                self.cx.events().send(session, ServerBody::HeldInodesQuery { group, term: self.term, inos });
             }
         }
     }
@@ -196,29 +195,29 @@ impl OrphansJob<'_> {
         self.rounds.rested = Some(now);
         self.ask_about_inherited();
         let (sessions, unknown) = {
-            let mut holders = self.cx.replica.holders.lock();
-            (self.cx.replica.group.read(|m| Ok::<_, Refusal>(holders.rest(m.partition()?)))?, holders.unlisted())
+            let mut open_files = self.cx.replica.open_files.lock();
+            (self.cx.replica.group.read(|m| Ok::<_, Refusal>(open_files.rest(m.partition()?)))?, open_files.unlisted())
         };
         self.ask_for_lists(unknown);
         if sessions.is_empty() {
             return Ok(());
         }
         self.cx.replica.internal(Internal::Rest { sessions: sessions.clone() }, Hlc(0)).await?;
-        let mut holders = self.cx.replica.holders.lock();
-        sessions.iter().for_each(|rest| holders.rested(rest.session, rest.number));
+        let mut open_files = self.cx.replica.open_files.lock();
+        sessions.iter().for_each(|rest| open_files.rested(rest.session, rest.number));
         Ok(())
     }
 }
 
 impl Replica {
-    /// Called before a session hears that a file is open: if the log says that the session rests, the log must say
-    /// otherwise. 1 commit after a rest of some seconds, else none. `stir` is what the table of holders said.
+    /// Called before a session learns that a file is open: if the log says that the session rests, the log must say
+    /// otherwise. 1 commit after a rest of some seconds, else none. `stir` is what the open-file table returned.
     pub(crate) async fn stir(&self, session: SessionId, stir: Option<u64>) -> Result<(), Refusal> {
         let resting = self.group.read(|m| Ok::<_, Refusal>(m.partition()?.is_resting(session)))?;
-        let Some(number) = self.holders.lock().must_stir(stir, resting) else { return Ok(()) };
+        let Some(number) = self.open_files.lock().must_stir(stir, resting) else { return Ok(()) };
         let rest = Rest { session, number, held: None, order: 0 };
         self.internal(Internal::Rest { sessions: vec![rest] }, Hlc(0)).await?;
-        self.holders.lock().rested(session, number);
+        self.open_files.lock().rested(session, number);
         Ok(())
     }
 }

@@ -66,7 +66,7 @@ async fn read_frames(cx: &ReplicaContext<'_>, id: ObjectId, run: Range<u32>) -> 
     match store.get(&id.key(), Some(layout::byte_range(&run))).await {
         Ok(body) => Ok(layout::decode_frames(&id, &run, &body).unwrap_or_default()),
         Err(StoreError::NotFound | StoreError::Damaged) => Ok(Vec::new()),
-        Err(error) => Err(format!("cannot read object {}: {error}", id.key()).into()),
+        Err(error) => Err(error.of(cx.store().id()).within(format!("cannot read object {}", id.key())).into()),
     }
 }
 

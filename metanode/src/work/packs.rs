@@ -16,12 +16,10 @@ use fusefs_jobs::{Attempts, BackgroundJob, JobResult, Setback};
 use fusefs_meta_state::{
     InternalReply,
     gc::packs::{ExtentPlace, Packable, Wanted},
-    level_of,
 };
 use fusefs_types::{
     FsError, FsResult, Hlc, Ino, ObjectId, ReplicaId, Source,
     cluster::{Fill, MasterCall},
-    command::Body,
     limits,
     ops::PartitionUsage,
     txn::{Internal, PackedExtent},
@@ -71,8 +69,8 @@ impl PackRules {
     fn of(settings: &MetanodeSettings, fill: Fill, share: u64) -> PackRules {
         let inline_most = if fill == Fill::Open { limits::PACK_ABOVE_BYTES } else { CLOSED_INLINE_BYTES };
         PackRules {
-            inline_most: settings.planted.pack_above.unwrap_or(inline_most).min(share),
-            waste_min: settings.planted.waste_min.unwrap_or(WASTE_MIN),
+            inline_most: settings.injected.pack_above.unwrap_or(inline_most).min(share),
+            waste_min: settings.injected.waste_min.unwrap_or(WASTE_MIN),
             pause_min: pause_min(settings),
         }
     }
@@ -154,13 +152,12 @@ impl<'a> PackingJob<'a> {
 impl BackgroundJob for PackingJob<'_> {
     async fn step(&mut self, _: &Attempts) -> JobResult {
         let replica = self.cx.replica;
-        let is_known = replica.shared.level() >= level_of(&Body::Internal(Internal::BeginPack));
         let budget = self.cx.packing().limits();
         let (sent, held) = (replica.shared.unstaged_sent(), replica.shared.unstaged());
         let is_urgent = budget.is_urgent && held > budget.level;
         let is_hot = self.hot.is_hot(sent, held, self.cx.settings().inline_bytes, Instant::now());
         // What is younger may still change, and would be packed for nothing.
-        let Some(old) = self.cx.old().or(is_urgent.then_some(Hlc(0))).filter(|_| is_known) else { return Ok(()) };
+        let Some(old) = self.cx.old().or(is_urgent.then_some(Hlc(0))) else { return Ok(()) };
         // Dead objects that restore points hold are no waste that packing could free.
         let living = |p: &fusefs_meta_state::Partition| PartitionUsage {
             stored_bytes: p.usage().stored_bytes.saturating_sub(p.dead_bytes()),
@@ -323,9 +320,9 @@ async fn upload_pack(
 /// This runs in a task of its own, because the deletion also stops the replica.
 async fn put_pack(cx: &ReplicaContext<'_>, object: ObjectId, body: Bytes) -> JobResult {
     let (store, outside) = (cx.store().open().await?, cx.outside().clone());
-    let (volume, key) = (cx.replica.volume, object.key());
+    let (volume, key, id) = (cx.replica.volume, object.key(), cx.store().id());
     let put = async move {
-        store.put(&key, body, PutMode::Any).await.map_err(|error| format!("cannot upload a pack: {error}"))?;
+        store.put(&key, body, PutMode::Any).await.map_err(|error| error.of(id).within("cannot upload a pack"))?;
         let asked = tokio::time::timeout(WORD_MAX, outside.master(MasterCall::StoreAccess(volume))).await;
         if matches!(asked, Ok(Err(refusal)) if refusal.error == FsError::NotFound) {
             let _ = store.delete(&[key]).await; // nothing is left that could try again

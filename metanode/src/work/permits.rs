@@ -5,7 +5,7 @@ use super::context::ReplicaContext;
 use crate::node::stores::WORD_MAX;
 use fusefs_types::{
     Hlc,
-    backup::{POINTS_LEVEL, PointNeeds},
+    backup::PointNeeds,
     cluster::{MasterCall, MasterReply},
 };
 use std::time::Duration;
@@ -52,11 +52,7 @@ pub(super) async fn renew_permission(
     permission: &mut Permission,
     due: Option<Hlc>,
 ) -> Result<Option<Hlc>, String> {
-    let state = cx.replica.group.read(|m| m.partition().map(|p| (p.level(), p.last())));
-    let (level, last) = state.map_err(|e| e.to_string())?;
-    if level < POINTS_LEVEL {
-        return Ok(permission.replace(PointNeeds::default(), last));
-    }
+    let last = cx.replica.group.read(|m| m.partition().map(|p| p.last())).map_err(|e| e.to_string())?;
     if !permission.is_stale(due, Duration::from_millis(cx.settings().object_grace_ms)) {
         return Ok(None);
     }

@@ -3,17 +3,14 @@
 //! silent clients, when others wait for their directories.
 
 use super::next_round;
-use crate::{
-    node::Metanode,
-    replica::{ATTEND_EVERY_MS, Replica},
-};
+use crate::{node::Metanode, replica::Replica};
 use fusefs_meta_state::{Partition, Work, ops::quota::Stray};
 use fusefs_types::{
     FsError, FsResult, Hlc, Ino, PartitionId, SessionId, Token,
     ops::{Read, ReadReply},
     problems::NOT_RETURNED,
     quota::QuotaStep,
-    txn::{Internal, TxnId, TxnMessage, TxnPart, TxnStep},
+    txn::{Internal, TxnId, TxnMessage, TxnStep},
 };
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -75,7 +72,7 @@ fn name(work: &Work) -> Option<WorkName> {
         Work::CheckAncestry { txn, .. } => (*txn, 0, 4),
         Work::Sort => (alone(0), 0, 5),
         Work::Enlist(stray) => (alone(stray.ino.0), 0, 6),
-        Work::ClearCovers(_) | Work::DeleteObjects(_) | Work::CallBack(_) => return None,
+        Work::ClearCovers(_) | Work::DeleteObjects(_) | Work::Recall(_) => return None,
     })
 }
 
@@ -101,8 +98,6 @@ impl TxnDriver {
         let (mut told, mut undone) = (false, false);
         // Transactions that wait for a look. In which term all had one, and when they get the next.
         let (mut queue, mut looked, mut all_due) = (BTreeSet::new(), None, Instant::now());
-        // Whether delegations lived at the last check, and when the next one is due.
-        let (mut attends, mut attend_due) = (false, Instant::now());
         loop {
             tokio::select! {
                 biased;
@@ -110,7 +105,6 @@ impl TxnDriver {
                 () = self.replica.stop.cancelled() => break,
                 () = self.replica.shared.txn_wake.notified() => {}
                 changed = status.changed() => if changed.is_err() { break },
-                () = sleep_until(attend_due), if attends => {}
                 () = sleep_until(all_due), if undone => {}
                 () = next_round(&self.replica, tick), if !undone => {}
             }
@@ -122,15 +116,10 @@ impl TxnDriver {
                 self.replica.group.read(|m| queue.extend(m.partition().into_iter().flat_map(Partition::running_txns)));
                 all_due = Instant::now() + tick;
             }
-            if !attends || attend_due <= Instant::now() {
-                attends = self.replica.attend_delegates();
-                attend_due = Instant::now() + Duration::from_millis(ATTEND_EVERY_MS);
-            }
-            // Revocations first: transactions may fill the flight, and wait for these directories.
-            undone = leads && (self.revoke_silent() | self.launch(&mut queue));
+            undone = leads && self.launch(&mut queue);
             self.note_not_returned(self.replica.not_returned().filter(|_| self.replica.leads()), &mut told);
         }
-        // This node has the replica no longer, and would not hear of the return.
+        // This node no longer has the replica, and would not learn of the return.
         self.note_not_returned(None, &mut told);
     }
 
@@ -154,10 +143,11 @@ impl TxnDriver {
         let (work, seen, running) = rest.unwrap_or_default();
         let found = running > 0 || !work.is_empty();
         for item in work {
-            if let Work::CallBack(wanted) = &item {
+            if let Work::Recall(wanted) = &item {
                 // An error: this replica does not lead any more, and the next leader asks.
-                let _ =
-                    self.node.call_back(&self.replica, |p| wanted.iter().filter_map(|lent| p.lent(lent.dir)).collect());
+                let _ = self.node.recall(&self.replica, |p| {
+                    wanted.iter().filter_map(|delegated| p.delegated_dir(delegated.dir)).collect()
+                });
             }
             self.begin(item, seen);
         }
@@ -176,7 +166,7 @@ impl TxnDriver {
                 done = this.perform(work, seen) => {
                     drop(landing);
                     if done {
-                        // The answer may have arrived while the step still counted as under way.
+                        // The reply may have arrived while the step still counted as in flight.
                         let replica = &this.replica;
                         replica.shared.txn_queue.lock().extend((txn.coordinator == replica.id).then_some(txn.seq));
                         replica.shared.txn_wake.notify_one();
@@ -186,27 +176,8 @@ impl TxnDriver {
         });
     }
 
-    /// Has the log end the delegations of silent clients. What fails is tried again with the next tick. False: there
-    /// are none.
-    fn revoke_silent(&self) -> bool {
-        let (term, doomed) = self.replica.doomed();
-        let found = !doomed.is_empty();
-        for (delegation, session) in doomed {
-            let Some(landing) = self.flight.take((alone(delegation), 0, 7)) else { continue };
-            let (mut stopping, replica) = (self.node.stopping(), self.replica.clone());
-            tokio::spawn(async move {
-                tokio::select! {
-                    biased;
-                    _ = stopping.wait_for(|s| *s) => {}
-                    _ = replica.revoke(delegation, session, term) => drop(landing),
-                }
-            });
-        }
-        found
-    }
-
-    /// Tells people of a client that keeps a directory for which others wait ([`Replica::not_returned`]).
-    /// `told`: they know.
+    /// Reports to operators a client that keeps a directory for which others wait ([`Replica::not_returned`]).
+    /// `told`: it has been reported.
     fn note_not_returned(&self, kept: Option<(SessionId, Ino, u64)>, told: &mut bool) {
         if kept.is_none() && !*told {
             return;
@@ -224,7 +195,7 @@ impl TxnDriver {
 
     /// Does one piece of work and logs its result; false = nothing came of it, the tick tries again.
     async fn perform(&self, work: Work, seen: Hlc) -> bool {
-        let answer = match work {
+        let reply = match work {
             Work::SendTxn(message) => self.send(message, seen).await,
             Work::CheckAncestry { txn, moves } => match self.makes_cycle(&moves).await {
                 Ok(cycle) => Some((Internal::TxnAncestry { txn, cycle }, Hlc(0))),
@@ -235,27 +206,22 @@ impl TxnDriver {
             },
             Work::Sort => Some((Internal::Quota(QuotaStep::Sort { sorted: None }), Hlc(0))),
             Work::Enlist(stray) => self.enlist(&stray, seen).await,
-            Work::ClearCovers(_) | Work::DeleteObjects(_) | Work::CallBack(_) => None,
+            Work::ClearCovers(_) | Work::DeleteObjects(_) | Work::Recall(_) => None,
         };
-        let Some((internal, seen)) = answer else { return false };
+        let Some((internal, seen)) = reply else { return false };
         self.replica.internal(internal, seen).await.is_ok()
     }
 
-    /// Sends a step. Returns the command that logs its answer, and the participant's stamp, which this command exceeds.
+    /// Sends a step. Returns the command that logs its reply, and the participant's stamp, which this command exceeds.
     async fn send(&self, message: TxnMessage, seen: Hlc) -> Option<(Internal, Hlc)> {
         let (txn, part) = (message.txn, message.part);
         let deciding = matches!(message.step, TxnStep::Prepare(_) | TxnStep::Execute(_));
-        // Coordinators of these have a level at which all replicas take this refusal.
-        let newer = matches!(message.step, TxnStep::Prepare(TxnPart::Exchange { .. }));
         let token = self.replica.group.read(|m| m.partition()?.session_token(message.session)).unwrap_or_default();
         match self.node.deliver(self.replica.volume, seen, message, token).await {
             Ok((reply, at)) if deciding => Some((Internal::TxnPrepared { txn, part, result: Ok(reply) }, at)),
             Ok((reply, at)) => Some((Internal::TxnFinished { txn, part, reply }, at)),
             Err(e) if deciding && (e == FsError::Conflict || e.code() < 1000) => {
                 Some((Internal::TxnPrepared { txn, part, result: Err(e) }, Hlc(0)))
-            }
-            Err(FsError::UpgradeNeeded) if newer => {
-                Some((Internal::TxnPrepared { txn, part, result: Err(FsError::UpgradeNeeded) }, Hlc(0)))
             }
             // TooOld: it was finished before. Everything else is sent again.
             Err(error) => {

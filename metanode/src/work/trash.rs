@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Part of the node's memory, and of a partition's budget for inline bytes, in percent, from which on the trash makes
-/// room.
+/// room for writes. It frees memory only after a while, so it begins before they are refused.
 const FULL: u64 = 80;
 /// Part of its names that it gives up then, at least so many, and how often: their inodes must be freed before the
 /// memory is.
@@ -28,12 +28,13 @@ pub(super) struct TrashJob<'a> {
     term: Option<u64>,
     /// Up to when it has said how much time has passed.
     counted: Option<Instant>,
-    shrunk: Option<Instant>,
+    /// When it last looked for a lack of room, with the node's demand and the partition's inline bytes then.
+    looked: Option<(Instant, u64, u64)>,
 }
 
 impl<'a> TrashJob<'a> {
     pub(super) fn new(cx: ReplicaContext<'a>) -> Self {
-        Self { cx, term: None, counted: None, shrunk: None }
+        Self { cx, term: None, counted: None, looked: None }
     }
 }
 
@@ -60,7 +61,7 @@ impl TrashJob<'_> {
             return Ok(());
         };
         if passed >= tick {
-            // Before the command: it may be applied although no answer comes, and no time may count twice.
+            // Before the command: it may be applied although no reply comes, and no time may count twice.
             self.counted = Some(now);
             let ms = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX);
             replica.internal(Internal::AgeTrash { term, ms }, Hlc(0)).await?;
@@ -74,19 +75,22 @@ impl TrashJob<'_> {
 
     async fn make_room(&mut self) -> Result<(), Refusal> {
         let now = Instant::now();
-        if self.shrunk.is_some_and(|at| now.duration_since(at) < EVERY) {
+        if self.looked.is_some_and(|(at, ..)| now.duration_since(at) < EVERY) {
             return Ok(());
         }
         let (names, usage) = self.cx.replica.group.read(|m| m.partition().map(|p| (p.names_in_trash(), p.usage())))?;
         let room = self.cx.room().figures();
         let full = |used: u64, most: u64| most > 0 && used.saturating_mul(100) >= most.saturating_mul(FULL);
-        let short = self.cx.fill() >= Fill::Full
-            || full(room.memory, room.memory_limit)
-            || full(usage.inline_bytes, limits::INLINE_BUDGET_BYTES);
-        if !short || names == 0 {
+        let (demand, inline) = (self.cx.room().demand(), usage.inline_bytes);
+        let before = self.looked.replace((now, demand, inline));
+        let is_needed = before.is_some_and(|(_, demand_before, inline_before)| {
+            (demand != demand_before && full(room.memory, room.memory_limit))
+                || (inline > inline_before && full(inline, limits::INLINE_BUDGET_BYTES))
+        });
+        // On a full node every write fails, also those that other leaders refuse.
+        if names == 0 || !(is_needed || self.cx.fill() >= Fill::Full) {
             return Ok(());
         }
-        self.shrunk = Some(now);
         self.cx.replica.shrink_trash(names.saturating_sub(NAMES_MIN.max(names / PART)), u64::MAX).await
     }
 }

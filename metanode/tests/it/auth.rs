@@ -1,4 +1,4 @@
-//! Strangers get nothing (PROTOCOL 50).
+//! Unauthenticated clients get nothing (PROTOCOL 50).
 
 use crate::{
     server::{TOKEN, http, master, replica, run, session_envelope, settings},
@@ -11,21 +11,21 @@ use fusefs_metanode::MetanodeSettings;
 use fusefs_proto::raft::v1::{PeerFrame, peer_client::PeerClient};
 use fusefs_types::{
     ClusterId, FsError, Ino, NodeId, PartitionId, ReplicaId, SessionId, VolumeId,
-    answered::AnsweredBatch,
     auth::{AccessClaim, AccessRole, ClusterToken, MountClaim},
     backup::{ImageStore, PointStep, ReplicaSeed},
-    check::{CheckQuestion, Mend},
+    check::{CheckQuery, Mend},
     cluster::{LogEnd, MasterCall, MemberChange, MembersAt, NodeCall, ReplicaSpec},
     ops::{Envelope, NewNode, Read, Rename, RenameMode, Reply, Write},
-    tree::TreeQuestion,
+    tree::TreeQuery,
     txn::{Internal, TxnId, TxnMessage, TxnStep},
+    write_behind::WriteBehindBatch,
 };
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 use tonic::{Code, Request, metadata::MetadataValue};
 
 /// Checks: SEMANTICS authentication.
 #[tokio::test(start_paused = true)]
-async fn strangers_and_wrong_sessions_are_refused_before_anything_else() {
+async fn unauthenticated_callers_and_wrong_sessions_are_refused_before_anything_else() {
     let token = ClusterToken::new(b"0123456789abcdef0123").unwrap();
     let world = World::with_token(1, 1, Some(token.clone())).await;
     let client = Client::new(&world, 1);
@@ -45,7 +45,7 @@ async fn strangers_and_wrong_sessions_are_refused_before_anything_else() {
         assert_eq!(e, FsError::Unauthenticated.into());
         assert_eq!(node.open_stream(&bad).err(), Some(FsError::Unauthenticated.into()));
     }
-    // A session's own secret does not open the doors of masters and metanodes.
+    // A session's own secret does not admit it to the calls of masters and metanodes.
     let e = node.call(good.clone(), NodeCall::Fsck(PartitionId(1))).await.unwrap_err();
     assert_eq!(e, FsError::Unauthenticated.into());
     let elsewhere = Envelope { cluster: ClusterId(CLUSTER.0 + 1), ..good };
@@ -83,12 +83,12 @@ async fn monitoring_goes_on_without_masters_with_a_token_that_they_took_last() {
     let world = World::with_token(1, 1, Some(token.clone())).await;
     let (node, net) = (world.node(0), &world.net);
     let read = async |expires_s| {
-        tokio::time::advance(Duration::from_secs(11)).await; // the masters' last word is old
+        tokio::time::advance(Duration::from_secs(11)).await; // the masters' last confirmation is old
         let credential = access_token(&token, LISTED_TOKEN, AccessRole::Metrics, expires_s);
         node.admit_reader(&Envelope { credential, ..Envelope::default() }).await
     };
     let (unknown, refused) = (Err(FsError::Unavailable), Err(FsError::Unauthenticated));
-    for (away, revoked, expires_s, answer) in [
+    for (away, revoked, expires_s, reply) in [
         (true, false, u64::MAX, unknown),
         (false, false, u64::MAX, Ok(())),
         (true, false, u64::MAX, Ok(())),
@@ -99,7 +99,7 @@ async fn monitoring_goes_on_without_masters_with_a_token_that_they_took_last() {
         net.masterless.store(away, Ordering::Relaxed);
         net.revoked.store(revoked, Ordering::Relaxed);
         let _ = read(expires_s).await; // a metanode looks in the background whether masters are back
-        assert_eq!(read(expires_s).await, answer, "masters away: {away}, revoked: {revoked}, end: {expires_s}");
+        assert_eq!(read(expires_s).await, reply, "masters away: {away}, revoked: {revoked}, end: {expires_s}");
     }
 }
 
@@ -147,7 +147,7 @@ const TABLE: &[(&str, &str)] = &[
     ("loads", "cao"),
     ("point", "c"),
     ("seed replica", "c"),
-    ("object lives", "c"),
+    ("object lives", "ca"),
     ("files of", "ca"),
 ];
 
@@ -173,8 +173,8 @@ fn every_credential(session: SessionId) -> Vec<(char, Bytes)> {
 }
 
 /// Its row in the table. A new call does not compile before it has one; it belongs into [`every_order`], too.
-fn row(order: &NodeCall) -> &'static str {
-    match order {
+fn row(command: &NodeCall) -> &'static str {
+    match command {
         NodeCall::CreateReplica(_) => "create replica",
         NodeCall::DestroyReplica(..) => "destroy replica",
         NodeCall::Command(_, Internal::Mend(_)) => "mend",
@@ -188,11 +188,11 @@ fn row(order: &NodeCall) -> &'static str {
         NodeCall::JoinReplica(_) => "join replica",
         NodeCall::Members(_) => "members",
         NodeCall::ChangeMembers(..) => "change members",
-        NodeCall::HandOver(..) => "hand over",
+        NodeCall::TransferLeader(..) => "hand over",
         NodeCall::RecoverReplica(..) => "recover replica",
         NodeCall::RestartReplica(..) => "restart replica",
         NodeCall::CountTree(..) => "count tree",
-        NodeCall::Holders(..) => "holders",
+        NodeCall::Openers(..) => "holders",
         NodeCall::Loads => "loads",
         NodeCall::Point(..) => "point",
         NodeCall::SeedReplica(..) => "seed replica",
@@ -217,16 +217,16 @@ fn every_order(spec: &ReplicaSpec) -> Vec<NodeCall> {
         NodeCall::ListObjects(NOWHERE, None, 1),
         NodeCall::LivingObjects(NOWHERE, None, 1),
         NodeCall::Fsck(NOWHERE),
-        NodeCall::Check(NOWHERE, CheckQuestion::Marks),
+        NodeCall::Check(NOWHERE, CheckQuery::Marks),
         NodeCall::Digest(NOWHERE),
         NodeCall::JoinReplica(spec.clone()),
         NodeCall::Members(NOWHERE),
         NodeCall::ChangeMembers(NOWHERE, MembersAt::default(), MemberChange::Settle),
-        NodeCall::HandOver(NOWHERE, one),
+        NodeCall::TransferLeader(NOWHERE, one),
         NodeCall::RecoverReplica(NOWHERE, one, ReplicaId(2), LogEnd::default()),
         NodeCall::RestartReplica(NOWHERE, one),
-        NodeCall::CountTree(NOWHERE, TreeQuestion { dirs: vec![Ino::ROOT], from: 0, files: vec![] }),
-        NodeCall::Holders(NOWHERE, Ino::ROOT),
+        NodeCall::CountTree(NOWHERE, TreeQuery { dirs: vec![Ino::ROOT], from: 0, files: vec![] }),
+        NodeCall::Openers(NOWHERE, Ino::ROOT),
         NodeCall::Loads,
         NodeCall::Point(NOWHERE, PointStep::Hold),
         NodeCall::SeedReplica(spec, Box::new(seed)),
@@ -240,11 +240,11 @@ fn let_in<T>(reply: Reply<T>) -> bool {
     reply.result.err().is_none_or(|refusal| refusal.error != FsError::Unauthenticated)
 }
 
-/// Asks for all but orders; returns each row of the table, and whether the sender was let in.
+/// Requests everything but commands; returns each row of the table, and whether the sender was admitted.
 async fn ask_all_services(addr: &str, asker: &Envelope) -> Vec<(&'static str, bool)> {
     let (t, own) = (GrpcTransport::new(), || asker.clone());
     let (session, token) = (asker.session, asker.token);
-    let batch = AnsweredBatch { session, token, delegation: 1, first: 1, ops: vec![], ends: false };
+    let batch = WriteBehindBatch { session, token, delegation: 1, first: 1, ops: vec![], ends: false };
     let (txn, step) = (TxnId { coordinator: NOWHERE, seq: 1 }, TxnStep::Abort(Ino::ROOT.into()));
     let step = TxnMessage { txn, part: 0, floor: 0, session, project: 0, step };
     let streams = async |asker| t.events(addr, asker).await.err().is_none_or(|e| e.error != FsError::Unauthenticated);
@@ -256,7 +256,7 @@ async fn ask_all_services(addr: &str, asker: &Envelope) -> Vec<(&'static str, bo
         ("write", let_in(t.write(addr, own(), &create(Ino::ROOT, "x", NewNode::File)).await.unwrap())),
         ("read", let_in(t.read(addr, own(), NOWHERE, &Read::GetAttr { ino: Ino::ROOT }).await.unwrap())),
         ("read of usage", let_in(t.read(addr, own(), NOWHERE, &Read::StatFs).await.unwrap())),
-        ("answered", let_in(t.answered(addr, own(), NOWHERE, &batch, &[]).await.unwrap())),
+        ("answered", let_in(t.write_behind(addr, own(), NOWHERE, &batch, &[]).await.unwrap())),
         ("stream", streams(own()).await),
         ("stream of another metanode", streams(Envelope { relay: "elsewhere:1".into(), ..own() }).await),
         ("call for the masters", passed.is_ok()),
@@ -266,9 +266,9 @@ async fn ask_all_services(addr: &str, asker: &Envelope) -> Vec<(&'static str, bo
     // A session's secret is no text, and fits into no header as it is.
     let bearer = asker.credential.escape_ascii().to_string();
     for path in ["/metrics", "/healthz", "/readyz"] {
-        let answer = http(addr, path, bearer.as_bytes()).await;
-        assert!(["200", "401"].contains(&&answer[9..12]), "{path}: {answer}");
-        all.push((path, &answer[9..12] == "200"));
+        let reply = http(addr, path, bearer.as_bytes()).await;
+        assert!(["200", "401"].contains(&&reply[9..12]), "{path}: {reply}");
+        all.push((path, &reply[9..12] == "200"));
     }
     all
 }
@@ -284,11 +284,11 @@ async fn every_service_of_a_metanode_is_open_exactly_where_the_table_says() {
     let (session, t, mut found) = (SessionId(7), GrpcTransport::new(), BTreeMap::<&str, String>::new());
     for (letter, credential) in every_credential(session) {
         let asker = Envelope { credential, ..session_envelope(session, 1) };
-        let mut answers = ask_all_services(&running.addr, &asker).await;
-        for order in every_order(&replica(&running)) {
-            answers.push((row(&order), let_in(t.node(&running.addr, asker.clone(), &order).await.unwrap())));
+        let mut replies = ask_all_services(&running.addr, &asker).await;
+        for command in every_order(&replica(&running)) {
+            replies.push((row(&command), let_in(t.node(&running.addr, asker.clone(), &command).await.unwrap())));
         }
-        for (row, let_in) in answers {
+        for (row, let_in) in replies {
             found.entry(row).or_default().extend(let_in.then_some(letter));
         }
     }

@@ -1,4 +1,4 @@
-//! Orphans, holders and dead objects.
+//! Orphans, the open-file table and dead objects.
 
 use crate::{
     local::{commit, content},
@@ -33,7 +33,7 @@ pub async fn usage(world: &World, partition: u64) -> PartitionUsage {
 struct Listener {
     stream: fusefs_metanode::EventStream,
     open: Vec<Ino>,
-    /// Inodes that it was asked about, and questions for everything.
+    /// Inodes that it was asked about, and queries for everything.
     asked: Vec<Ino>,
     lists: usize,
 }
@@ -43,16 +43,16 @@ impl Listener {
         let stream = world.node(0).open_stream(&client.envelope(None)).ok().unwrap();
         Listener { stream, open: open.to_vec(), asked: Vec::new(), lists: 0 }
     }
-    /// Answers what comes within some seconds.
-    async fn answer(&mut self, client: &Client<'_>) {
+    /// Replies to what comes within some seconds.
+    async fn reply(&mut self, client: &Client<'_>) {
         let until = Instant::now() + Duration::from_secs(4);
         while let Ok(Some(event)) = tokio::time::timeout_at(until, self.stream.events.recv()).await {
             let order = client.envelope(None).order;
-            let answer = match event.body {
-                ServerBody::HoldersAsked { group, term, inos } => {
+            let reply = match event.body {
+                ServerBody::HeldInodesQuery { group, term, inos } => {
                     self.asked.extend(&inos);
                     let held = inos.iter().copied().filter(|ino| self.open.contains(ino)).collect();
-                    ClientBody::Holders { group, term, asked: inos, held, order }
+                    ClientBody::HeldInodes { group, term, asked: inos, held, order }
                 }
                 ServerBody::OpenFilesAsked { group, term, .. } => {
                     self.lists += 1;
@@ -60,7 +60,7 @@ impl Listener {
                 }
                 _ => continue,
             };
-            self.stream.answers().take(answer);
+            self.stream.replies().take(reply);
         }
     }
 }
@@ -75,7 +75,7 @@ async fn an_open_unlinked_file_lives_until_its_last_close() {
     client.read(Read::Open { ino, write: false, name: None, beyond: None }).await.unwrap();
     client.write(unlink("f")).await.unwrap();
     // The leader knows that the session holds it, and asks whether that is still so.
-    listener.answer(&client).await;
+    listener.reply(&client).await;
     assert_eq!((listener.asked, listener.lists), (vec![ino], 0));
     assert_eq!(content(&client, ino).await, b"still here");
     assert_eq!(usage(&world, 1).await.orphans, 1);
@@ -98,7 +98,7 @@ async fn a_former_leader_reports_no_orphan_age() {
         metrics.lines().any(|line| line.starts_with("fusefs_oldest_orphan_seconds") && !line.ends_with(" 0"))
     };
     eventually("the open file has an age", || async { has_age() }).await;
-    world.order(leader, NodeCall::HandOver(partition, ReplicaId(0))).await.unwrap();
+    world.command(leader, NodeCall::TransferLeader(partition, ReplicaId(0))).await.unwrap();
     assert!(!has_age());
 }
 
@@ -116,7 +116,7 @@ async fn files_that_were_closed_are_freed_without_asking() {
     }
     eventually("all are freed", || async { usage(&world, 1).await.orphans == 0 }).await;
     assert_eq!(usage(&world, 1).await.inodes, 2);
-    listener.answer(&client).await;
+    listener.reply(&client).await;
     assert_eq!((listener.asked, listener.lists), (vec![], 0), "it made, closed and removed them itself");
     let metrics = world.node(0).metrics();
     let open = metrics.lines().find(|l| l.starts_with("fusefs_open_files")).unwrap();
@@ -125,7 +125,7 @@ async fn files_that_were_closed_are_freed_without_asking() {
 }
 
 /// Two clients have written in the same directories when everything dies. One of them comes back and makes and removes
-/// files; the other one never says a word again, and its session is not ended.
+/// files; the other one never sends anything again, and its session is not ended.
 /// Checks: PROTOCOL 22; SEMANTICS open-files.
 #[tokio::test(start_paused = true)]
 async fn a_silent_session_keeps_nothing_that_was_born_after_its_last_word() {
@@ -162,16 +162,16 @@ async fn a_new_leader_asks_and_a_silent_session_keeps_its_orphans_until_its_end(
     world.start(0).await;
     client.write(unlink("kept")).await.unwrap();
     client.write(unlink("gone")).await.unwrap();
-    // No session answers: both stay.
+    // No session replies: both stay.
     sleep(3).await;
     assert_eq!(usage(&world, 1).await.orphans, 2);
     let mut listener = Listener::new(&world, &client, &[kept]);
-    listener.answer(&client).await;
+    listener.reply(&client).await;
     assert_eq!(listener.lists, 1, "one question for everything");
     eventually("the closed one is freed", || async { usage(&world, 1).await.orphans == 1 }).await;
     assert!(client.getattr(kept).await.is_ok());
     let end = Internal::EndSession { session: client.session, revoked: true };
-    world.order(0, NodeCall::Command(PartitionId(1), end)).await.unwrap();
+    world.command(0, NodeCall::Command(PartitionId(1), end)).await.unwrap();
     eventually("the held one goes with its session", || async { usage(&world, 1).await.orphans == 0 }).await;
     assert_eq!(client.create(Ino::ROOT, "late", NewNode::File).await.unwrap_err(), FsError::Stale);
 }
@@ -217,12 +217,12 @@ async fn a_new_process_of_a_session_is_asked_again_what_it_holds() {
     for text in ["kept", "gone"] {
         client.write(unlink(text)).await.unwrap();
     }
-    first.answer(&client).await;
+    first.reply(&client).await;
     assert_eq!((first.asked.clone(), usage(&world, 1).await.orphans), (inos.clone(), 2));
     drop(first);
     // The next process has only one of them open.
     let mut second = Listener::new(&world, &client, &inos[..1]);
-    second.answer(&client).await;
+    second.reply(&client).await;
     assert_eq!(second.asked, inos);
     eventually("the other is freed", || async { usage(&world, 1).await.orphans == 1 }).await;
     assert!(client.getattr(inos[0]).await.is_ok());
@@ -270,9 +270,9 @@ async fn bodies_of_dead_objects_are_deleted_after_the_grace() {
     let bucket = object::open(&store(), &StoreCredentials::default()).unwrap();
     let id = ObjectId { session: client.session, incarnation: client.token.incarnation, counter: 1 };
     stored(&client, "f", id).await;
-    let listed = world.order(0, NodeCall::ListObjects(PartitionId(1), None, 10)).await.unwrap();
+    let listed = world.command(0, NodeCall::ListObjects(PartitionId(1), None, 10)).await.unwrap();
     assert_eq!(listed, NodeReply::Objects(vec![id]));
-    let living = || async { world.order(0, NodeCall::LivingObjects(PartitionId(1), None, 10)).await.unwrap() };
+    let living = || async { world.command(0, NodeCall::LivingObjects(PartitionId(1), None, 10)).await.unwrap() };
     assert_eq!(living().await, listed);
     client.write(unlink("f")).await.unwrap();
     eventually("the orphan is freed", || async { usage(&world, 1).await.orphans == 0 }).await;
@@ -285,8 +285,8 @@ async fn bodies_of_dead_objects_are_deleted_after_the_grace() {
     eventually("the record goes", || async { usage(&world, 1).await.objects == 0 }).await;
 }
 
-/// The masters may have had the partition go on without this replica, which lives behind a cut wire. What is dead to it
-/// may be in use there.
+/// The masters may have had the partition go on without this replica, which lives behind a broken link. What is dead to
+/// it may be in use there.
 /// Checks: PROTOCOL 32.
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_the_masters_word_deletes_no_object() {

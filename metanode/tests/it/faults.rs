@@ -1,4 +1,4 @@
-//! Answers that say nothing, partitions that are away, leaders that were replaced, nodes that moved.
+//! Replies that say nothing, partitions that are unreachable, leaders that were replaced, nodes that moved.
 
 use crate::world::*;
 use fusefs_meta_state::LEVEL;
@@ -35,7 +35,7 @@ async fn an_answer_that_cannot_be_read_is_no_verdict() {
     assert_eq!(world.fsck().await, Vec::<String>::new());
 }
 
-/// The other metanode can be reached all the time, so only the time tells that its answer will not come.
+/// The other metanode can be reached all the time, so only the time shows that its reply will not come.
 /// Checks: SEMANTICS atomic-operations.
 #[tokio::test(start_paused = true)]
 async fn a_lost_step_is_sent_again_before_clients_give_up() {
@@ -91,8 +91,8 @@ async fn a_leader_that_was_cut_off_takes_no_close() {
     let leads = world.node(old).host().group(PartitionId(1)).unwrap().status().is_leader;
     assert!(leads, "the fault did not happen: it noticed already");
     let close = Read::Close { inos: vec![file.ino], order: 99 };
-    let answer = world.node(old).read(client.envelope(None), PartitionId(1), close.clone()).await;
-    let refused = answer.expect_err("a deposed leader took a close");
+    let reply = world.node(old).read(client.envelope(None), PartitionId(1), close.clone()).await;
+    let refused = reply.expect_err("a deposed leader took a close");
     assert!(matches!(refused.error, FsError::Unavailable | FsError::NotLeader), "{refused:?}");
     world.raft_net.heal();
     assert_eq!(client.read(close).await, Ok(ReadReply::Closed));
@@ -119,9 +119,9 @@ async fn a_newer_leader_says_nothing_that_stops_older_followers() {
     let client = Client::new(&world, 1);
     client.create(Ino::ROOT, "f", NewNode::File).await.unwrap();
     let leader = world.leader(PartitionId(1)).await;
-    let level = LEVEL + world.planted.lock().newer + 1;
+    let level = LEVEL + world.injected.lock().newer + 1;
     let raise = NodeCall::Command(PartitionId(1), Internal::SetLevel { level });
-    let refused = world.order(leader, raise).await.expect_err("a level that no binary knows");
+    let refused = world.command(leader, raise).await.expect_err("a level that no binary knows");
     assert_eq!(refused.error, FsError::UpgradeNeeded);
     client.create(Ino::ROOT, "g", NewNode::File).await.unwrap();
     for node in 0..3 {

@@ -1,9 +1,9 @@
-//! The check across partitions. Corrections plant the damage, too: partitions execute them as they are told.
+//! The check across partitions. Corrections inject the damage, too: partitions execute them as they are sent.
 
 use crate::world::*;
 use fusefs_types::{
     FileKind, FsError, FsResult, Hlc, Ino, PartitionId, SessionId,
-    check::{CheckAnswer, CheckQuestion, Mend, NamePlace},
+    check::{CheckQuery, CheckReply, Mend, NamePlace},
     cluster::{NodeCall, NodeReply},
     ops::{NewNode, Read, ReadReply, Rename, RenameMode, Unlink, Write},
     txn::Internal,
@@ -13,7 +13,7 @@ const BOTH: [PartitionId; 2] = [PartitionId(1), PartitionId(2)];
 
 async fn command(world: &World, partition: PartitionId, internal: Internal) -> FsResult<()> {
     let leader = world.leader(partition).await;
-    world.order(leader, NodeCall::Command(partition, internal)).await.map(drop).map_err(|r| r.error)
+    world.command(leader, NodeCall::Command(partition, internal)).await.map(drop).map_err(|r| r.error)
 }
 
 /// Executes a correction in the partition of its inode.
@@ -96,28 +96,15 @@ async fn damage_across_partitions_is_found_and_corrected() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn corrections_wait_until_all_replicas_know_them() {
-    let world = World::new(3, 2).await;
-    let client = Client::new(&world, 1);
-    let file = client.create(Ino::ROOT, "file", NewNode::File).await.unwrap().ino;
-    let change = change(&client, file).await;
-    let links = Mend::SetLinks { ino: file, change, links: 4, parent: Ino(0), private: false };
-    assert_eq!(mend(&world, links.clone()).await, Err(FsError::UpgradeNeeded));
-    raise(&world).await;
-    mend(&world, links).await.unwrap();
-    assert_eq!(client.getattr(file).await.unwrap().nlink, 4);
-}
-
-#[tokio::test(start_paused = true)]
 async fn partitions_say_whose_changes_they_take() {
     let world = World::new(1, 1).await;
     let client = Client::new(&world, 7);
     client.create(Ino::ROOT, "file", NewNode::File).await.unwrap();
-    let sessions = || world.order(0, NodeCall::Check(PartitionId(1), CheckQuestion::Sessions(SessionId(0))));
-    let Ok(NodeReply::Checked(CheckAnswer::Sessions(page))) = sessions().await else { panic!("no sessions") };
+    let sessions = || world.command(0, NodeCall::Check(PartitionId(1), CheckQuery::Sessions(SessionId(0))));
+    let Ok(NodeReply::Checked(CheckReply::Sessions(page))) = sessions().await else { panic!("no sessions") };
     assert_eq!((page.rows, page.next), (vec![client.session], None));
     let end = Internal::EndSession { session: client.session, revoked: true };
     command(&world, PartitionId(1), end).await.unwrap();
-    let Ok(NodeReply::Checked(CheckAnswer::Sessions(page))) = sessions().await else { panic!("no sessions") };
+    let Ok(NodeReply::Checked(CheckReply::Sessions(page))) = sessions().await else { panic!("no sessions") };
     assert!(page.rows.is_empty());
 }

@@ -8,7 +8,7 @@ use fusefs_types::{
     Ino, PartitionId,
     cluster::NodeCall,
     limits::NAME_LEASE_PAUSE_MS,
-    ops::{DELEGATION_LEVEL, Delegate, NewNode, Read, ReadReply, Rename, RenameMode, Write},
+    ops::{Delegate, NewNode, Read, ReadReply, Rename, RenameMode, Write},
 };
 use std::{sync::atomic::Ordering, time::Duration};
 use tokio::time::{Instant, sleep_until};
@@ -61,7 +61,7 @@ async fn only_changes_of_names_by_others_wait_for_a_lease_and_then_there_is_none
 #[tokio::test(start_paused = true)]
 async fn a_delegation_waits_for_a_lease_and_no_lease_is_granted_beside_it() {
     let world = World::new(1, 1).await;
-    raise_to(&world, DELEGATION_LEVEL).await;
+    raise_to(&world, fusefs_meta_state::LEVEL).await;
     let (holder, other) = (Client::new(&world, 1), Client::new(&world, 2));
     let dir = holder.create(Ino::ROOT, "d", NewNode::Directory).await.unwrap().ino;
     let end = lease(&holder, dir).await;
@@ -99,24 +99,24 @@ async fn a_rename_between_partitions_waits_for_the_leases_of_both() {
 }
 
 /// Whether the next leader changes a name before a lease of the last one ends. With one node that starts again, with
-/// three the leader hands over.
+/// three the leader transfers leadership.
 async fn next_leader_overtakes(nodes: usize, breaks_promise: bool) -> bool {
     let world = World::new(nodes, 1).await;
-    world.planted.lock().raft.breaks_promise = breaks_promise;
+    world.injected.lock().raft.breaks_promise = breaks_promise;
     for node in 0..nodes {
         world.stop(node).await;
         world.start(node).await;
     }
     let (holder, other) = (Client::new(&world, 1), Client::new(&world, 2));
     other.create(Ino::ROOT, "first", NewNode::File).await.unwrap();
-    sleep_until(Instant::now() + Duration::from_secs(1)).await; // a new leader does not hand over at once
+    sleep_until(Instant::now() + Duration::from_secs(1)).await; // a new leader does not transfer leadership at once
     let (end, leader) = (lease(&holder, Ino::ROOT).await, world.leader(ONE).await);
     if nodes == 1 {
         world.stop(leader).await;
         world.start(leader).await;
     } else {
         let next = world.node((leader + 1) % nodes).host().group(ONE).unwrap().spec().replica;
-        world.order(leader, NodeCall::HandOver(ONE, next)).await.unwrap();
+        world.command(leader, NodeCall::TransferLeader(ONE, next)).await.unwrap();
     }
     overtakes(&other, create(Ino::ROOT, "f", NewNode::File), end).await
 }
@@ -144,8 +144,38 @@ async fn the_holder_of_a_removed_file_is_asked_at_once_if_it_may_keep_the_file()
         assert_eq!(matches!(reply, Ok(ReadReply::Leased(..))), is_leased);
         client.write(Write::Unlink(Unlink { parent: Ino::ROOT, name: name("f"), directory: false })).await.unwrap();
         let removed = Instant::now();
-        let is_question = |body| matches!(body, ServerBody::HoldersAsked { inos, .. } if inos == [ino]);
-        while !is_question(stream.events.recv().await.unwrap().body) {}
+        let is_query = |body| matches!(body, ServerBody::HeldInodesQuery { inos, .. } if inos == [ino]);
+        while !is_query(stream.events.recv().await.unwrap().body) {}
         assert_eq!(removed.elapsed() < Duration::from_secs(1), is_leased);
     }
+}
+
+/// Checks: PROTOCOL 57.
+#[tokio::test(start_paused = true)]
+async fn only_commands_that_name_a_leased_entry_or_delegate_its_parent_wait() {
+    let world = World::new(1, 1).await;
+    raise_to(&world, fusefs_meta_state::LEVEL).await;
+    let (holder, other) = (Client::new(&world, 1), Client::new(&world, 2));
+    let parent = holder.create(Ino::ROOT, "p", NewNode::Directory).await.unwrap().ino;
+    let dir = holder.create(parent, "d", NewNode::Directory).await.unwrap().ino;
+    let ask = async |text: &str| {
+        let (sent, entries) = (Instant::now(), vec![(parent, name(text), dir)]);
+        match holder.read(Read::LeaseEntries { ino: parent, entries }).await {
+            Ok(ReadReply::EntryLeases { granted, lease_ms }) => {
+                granted[0].then(|| sent + Duration::from_millis(lease_ms.into()))
+            }
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(ask("e").await, None, "it does not have that name");
+    sleep_until(Instant::now() + Duration::from_secs(1)).await;
+    let end = ask("d").await.unwrap();
+    assert!(overtakes(&other, create(parent, "beside", NewNode::File), end).await);
+    assert!(overtakes(&other, create(dir, "inside", NewNode::File), end).await);
+    let rename = Rename { parent, name: name("d"), new_parent: parent, new_name: name("e"), mode: RenameMode::Replace };
+    assert!(!overtakes(&other, Write::Rename(rename), end).await);
+    assert_eq!(ask("d").await, None);
+    let end = ask("e").await.unwrap();
+    assert!(!overtakes(&other, Write::Delegate(Delegate { dir: parent, known: 0 }), end).await);
+    assert_eq!(ask("e").await, None);
 }

@@ -4,13 +4,7 @@ use crate::world::{Client, VOLUME, World, addr, create, eventually, name};
 use bytes::Bytes;
 use fusefs_types::{
     FileKind, FsError, Ino, PartitionId, Time,
-    answered::AnsweredBatch,
-    cluster::NodeCall,
-    ops::{
-        Commit, CommitFile, Delegate, NewNode, Piece, Read, ReadReply, SET_ON_COMMIT_LEVEL, SetOnCommit, Unlink, Write,
-        WriteReply,
-    },
-    txn::Internal,
+    ops::{Commit, CommitFile, Delegate, FLOOR_LEVEL, NewNode, Piece, Read, ReadReply, Unlink, Write, WriteReply},
 };
 use std::sync::Arc;
 
@@ -77,38 +71,17 @@ async fn create_lookup_list_commit_and_read_back() {
     assert!(metrics.contains("fusefs_partition_operations{volume=\"5\",partition=\"1\"}"), "{metrics}");
 }
 
-/// A client sets attributes with a commit when the leader has told that all replicas know how. Should it err, the
-/// leader refuses all of it, and leaves nothing out.
+/// Checks: PROTOCOL 4.
 #[tokio::test(start_paused = true)]
-async fn attributes_in_a_commit_wait_until_all_replicas_know_them() {
-    let world = World::new(1, 1).await;
-    let client = Client::new(&world, 1);
-    let f = client.create(Ino::ROOT, "f", NewNode::File).await.unwrap().ino;
-    let Write::Commit(mut with) = commit(f, 0, b"bytes") else { panic!("no commit") };
-    with.files[0].set = Some(SetOnCommit { told: Time(i64::MAX), mtime: Some(Time(5)), ..SetOnCommit::default() });
-    let with = Write::Commit(with);
-    assert!(world.node(0).head(VOLUME).level < SET_ON_COMMIT_LEVEL);
-    assert_eq!(client.write(with.clone()).await, Err(FsError::NotSupported));
-    assert_eq!(client.getattr(f).await.unwrap().size, 0);
-    let raise = Internal::SetLevel { level: SET_ON_COMMIT_LEVEL };
-    world.order(0, NodeCall::Command(PartitionId(1), raise)).await.unwrap();
-    assert_eq!(world.node(0).head(VOLUME).level, SET_ON_COMMIT_LEVEL);
-    client.write(with).await.unwrap();
-    let attr = client.getattr(f).await.unwrap();
-    assert_eq!((attr.size, attr.mtime), (5, Time(5)));
-}
-
-/// As long as metanodes of earlier versions may have replicas, clients hear that they have to go on without.
-#[tokio::test(start_paused = true)]
-async fn delegations_wait_until_all_replicas_know_them() {
-    let world = World::new(1, 1).await;
+async fn a_leader_raises_its_partition_to_the_floor_before_it_serves() {
+    let world = World::new(3, 1).await;
     let client = Client::new(&world, 1);
     let dir = client.create(Ino::ROOT, "d", NewNode::Directory).await.unwrap().ino;
-    assert_eq!(client.write(Write::Delegate(Delegate { dir, known: 0 })).await, Err(FsError::NotSupported));
-    let (session, token) = (client.session, client.token);
-    let batch = AnsweredBatch { session, token, delegation: 1, first: 1, ops: Vec::new(), ends: false };
-    let answer = world.node(0).answered(client.envelope(None), PartitionId(1), batch, Vec::new()).await;
-    assert_eq!(answer.map_err(|refusal| refusal.error), Err(FsError::NotSupported));
+    client.write(Write::Delegate(Delegate { dir, known: 0 })).await.unwrap();
+    for node in 0..3 {
+        let group = world.node(node).host().group(PartitionId(1)).unwrap();
+        eventually("it follows", || async { group.read(|m| m.partition().unwrap().level()) == FLOOR_LEVEL }).await;
+    }
 }
 
 /// Checks: PROTOCOL 34.
@@ -136,7 +109,7 @@ async fn state_and_inline_bytes_survive_restarts_from_log_and_from_checkpoint() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_checkpoint_has_only_the_changes_once_all_binaries_read_them() {
+async fn a_checkpoint_has_only_the_changes() {
     const FILES: u8 = 100;
     let world = World::new(1, 1).await;
     let client = Client::new(&world, 1);
@@ -148,10 +121,6 @@ async fn a_checkpoint_has_only_the_changes_once_all_binaries_read_them() {
     }
     let mut written = Vec::new();
     for (round, (ino, byte)) in files.iter_mut().enumerate().take(7) {
-        if round == 2 {
-            let raise = Internal::SetLevel { level: fusefs_meta_state::CHANGES_LEVEL };
-            world.order(0, NodeCall::Command(PartitionId(1), raise)).await.unwrap();
-        }
         if round == 5 {
             world.stop(0).await;
             world.start(0).await;
@@ -164,7 +133,7 @@ async fn a_checkpoint_has_only_the_changes_once_all_binaries_read_them() {
         written.push(group.stats().checkpoint_written - before);
     }
     let is_whole: Vec<bool> = written.iter().map(|bytes| *bytes > 90_000).collect();
-    assert_eq!(is_whole, [true, true, true, false, false, true, false], "{written:?}");
+    assert_eq!(is_whole, [true, false, false, false, false, true, false], "{written:?}");
     world.stop(0).await;
     world.start(0).await;
     for (ino, byte) in files {

@@ -18,7 +18,7 @@ const OWNER: LockOwner = LockOwner { space: LockSpace::Flock, id: 7 };
 const WAITS: LockAsk = LockAsk::Waits { ticket: None };
 
 fn whole(ino: Ino, op: LockOp, wait: bool) -> Write {
-    Write::SetLock(SetLock { ino, owner: OWNER, start: 0, end: LOCK_END, op, pid: 1, wait })
+    Write::SetLock(SetLock { ino, owner: OWNER, start: 0, end: LOCK_END, op, pid: 1, wait, memory: Default::default() })
 }
 
 fn granted(reply: Result<WriteReply, impl std::fmt::Debug>) -> bool {
@@ -42,7 +42,7 @@ async fn asks(client: &Client<'_>, ino: Ino, write: bool, ask: LockAsk) -> bool 
 }
 
 /// The next turns on the stream; None when none come for a while. That is short enough for all callers of a test to be
-/// looked at in turn before the place of one of them lapses.
+/// looked at in turn before the place of one of them expires.
 async fn told(stream: &mut EventStream) -> Option<Vec<LockTurn>> {
     loop {
         match tokio::time::timeout(Duration::from_millis(100), stream.events.recv()).await {
@@ -57,7 +57,7 @@ async fn told(stream: &mut EventStream) -> Option<Vec<LockTurn>> {
 }
 
 fn turn(ino: Ino) -> Option<Vec<LockTurn>> {
-    Some(vec![LockTurn { ino, owner: Some(OWNER) }])
+    Some(vec![LockTurn { ino, owner: OWNER }])
 }
 
 /// Checks: SEMANTICS data-under-a-lock.
@@ -121,7 +121,7 @@ async fn the_end_of_a_session_lets_all_readers_in() {
     assert!(!lock(&b, ino, LockOp::Read, true).await);
     assert!(!asks(&c, ino, false, WAITS).await, "a call that only asks has a place, too");
     let end = Internal::EndSession { session: a.session, revoked: true };
-    world.order(0, NodeCall::Command(PartitionId(1), end)).await.unwrap();
+    world.command(0, NodeCall::Command(PartitionId(1), end)).await.unwrap();
     assert_eq!((told(&mut to_b).await, told(&mut to_c).await), (turn(ino), turn(ino)));
     assert!(lock(&b, ino, LockOp::Read, true).await && lock(&c, ino, LockOp::Read, true).await);
 }
@@ -183,7 +183,7 @@ async fn a_new_leader_knows_the_locks_and_hears_of_the_waiters_from_themselves()
     assert!(lock(&b, ino, LockOp::Write, true).await);
 }
 
-/// Two processes, each with a lock that the other one waits for: one of them hears it, after some questions of both.
+/// Two processes, each with a lock that the other one waits for: one of them learns it, after some queries of both.
 #[tokio::test(start_paused = true)]
 async fn processes_that_wait_for_each_other_are_told_apart() {
     let world = World::new(1, 1).await;
@@ -192,7 +192,16 @@ async fn processes_that_wait_for_each_other_are_told_apart() {
     let mut files = Vec::new();
     for (name, caller) in ["f", "g"].into_iter().zip(&callers) {
         let ino = caller.create(Ino::ROOT, name, NewNode::File).await.unwrap().ino;
-        let x = SetLock { ino, owner: process, start: 0, end: 9, op: LockOp::Write, pid: 1, wait: false };
+        let x = SetLock {
+            ino,
+            owner: process,
+            start: 0,
+            end: 9,
+            op: LockOp::Write,
+            pid: 1,
+            wait: false,
+            memory: Default::default(),
+        };
         assert!(granted(caller.write(Write::SetLock(x)).await));
         files.push(ino);
     }
@@ -214,14 +223,23 @@ async fn processes_that_wait_for_each_other_are_told_apart() {
     }
 }
 
-/// Clients find circles over several partitions by asking all leaders.
+/// Clients find cycles over several partitions by querying all leaders.
 #[tokio::test(start_paused = true)]
 async fn a_leader_says_for_whom_a_process_waits_in_its_partition() {
     let world = World::new(1, 1).await;
     let process = LockOwner { space: LockSpace::Posix, id: 1 };
     let (a, b) = (Client::new(&world, 1), Client::new(&world, 2));
     let ino = a.create(Ino::ROOT, "f", NewNode::File).await.unwrap().ino;
-    let x = SetLock { ino, owner: process, start: 0, end: 9, op: LockOp::Write, pid: 1, wait: false };
+    let x = SetLock {
+        ino,
+        owner: process,
+        start: 0,
+        end: 9,
+        op: LockOp::Write,
+        pid: 1,
+        wait: false,
+        memory: Default::default(),
+    };
     assert!(granted(a.write(Write::SetLock(x)).await));
     let mut ticket = 0;
     for _ in 0..2 {
@@ -231,8 +249,8 @@ async fn a_leader_says_for_whom_a_process_waits_in_its_partition() {
         ticket = next;
     }
     let owners = vec![(a.session, process), (b.session, process)];
-    let answer = world.node(0).read(a.envelope(None), PartitionId(1), Read::LockWaits { owners }).await;
-    let Ok(ReadReply::LockWaits(calls)) = answer else { panic!("no answer") };
+    let reply = world.node(0).read(a.envelope(None), PartitionId(1), Read::LockWaits { owners }).await;
+    let Ok(ReadReply::LockWaits(calls)) = reply else { panic!("no answer") };
     let [call] = &calls[..] else { panic!("{calls:?}") };
     assert_eq!((call.partition, call.ino, call.waiter), (PartitionId(1), ino, (b.session, process)));
     assert_eq!((&call.behind, call.given), (&vec![(a.session, process)], ticket));

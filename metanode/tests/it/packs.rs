@@ -11,7 +11,7 @@ use fusefs_data_path::{
 };
 use fusefs_meta_state::LEVEL;
 use fusefs_types::{
-    Extent, FsError, Incarnation, Ino, ObjectId, PartitionId, SessionId, Source, Time,
+    Extent, Ino, ObjectId, PartitionId, Source, Time,
     cluster::{NodeCall, StoreCredentials},
     limits,
     ops::{Commit, CommitFile, NewNode, Piece, Read, ReadReply, Unlink, Write},
@@ -21,7 +21,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const FILES: usize = 100;
-const NOTHING: ObjectId = ObjectId { session: SessionId(0), incarnation: Incarnation(0), counter: 0 };
 
 /// The bytes of an extent in an object.
 pub async fn stored(e: &Extent) -> Vec<u8> {
@@ -44,7 +43,7 @@ pub async fn content(client: &Client<'_>, ino: Ino) -> Vec<u8> {
 }
 
 async fn raise(world: &World, level: u32) {
-    world.order(0, NodeCall::Command(PartitionId(1), Internal::SetLevel { level })).await.unwrap();
+    world.command(0, NodeCall::Command(PartitionId(1), Internal::SetLevel { level })).await.unwrap();
 }
 
 pub async fn sleep(secs: u64) {
@@ -55,7 +54,7 @@ pub async fn sleep(secs: u64) {
 #[tokio::test(start_paused = true)]
 async fn a_hundred_small_files_cost_one_upload_and_their_object_goes_with_the_last() {
     let world = World::new(1, 1).await;
-    world.planted.lock().pack_above = Some(1_000);
+    world.injected.lock().pack_above = Some(1_000);
     world.stop(0).await;
     world.start(0).await;
     let client = Client::new(&world, 1);
@@ -65,21 +64,14 @@ async fn a_hundred_small_files_cost_one_upload_and_their_object_goes_with_the_la
         client.write(commit(ino, 0, &[i as u8 + 1; 200])).await.unwrap();
         files.push(ino);
     }
-    // The earlier version stops at packs.
-    raise(&world, 3).await;
-    sleep(30).await; // by then the log says that the session holds nothing, and the restarted node believes it
     let raw = MemoryStore::named(&store().endpoint);
-    assert_eq!((usage(&world, 1).await.inline_bytes, raw.keys().len()), (20_000, 0), "not at this level");
-    for command in [Internal::BeginPack, Internal::Pack { object: NOTHING, extents: Vec::new() }] {
-        let refused = world.order(0, NodeCall::Command(PartitionId(1), command)).await.expect_err("not known to all");
-        assert_eq!(refused.error, FsError::UpgradeNeeded);
-    }
     let change = client.getattr(files[7]).await.unwrap().change;
     raise(&world, LEVEL).await;
     eventually("all are packed", || async { usage(&world, 1).await.inline_bytes == 0 }).await;
     let now = usage(&world, 1).await;
     assert_eq!((now.objects, now.live_bytes, raw.keys().len()), (1, 20_000, 1));
     assert!(world.node(0).metrics().contains("fusefs_packs_total"));
+    sleep(30).await; // by then the log says that the session holds nothing, and the restarted node believes it
     // From the log and the bucket.
     world.stop(0).await;
     world.start(0).await;

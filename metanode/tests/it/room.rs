@@ -20,7 +20,7 @@ async fn a_transaction_ends_on_a_full_node(commits_need_room: bool) -> bool {
     let client = Client::new(&world, 1);
     let (on_full, on_third) = (client.directory_in(2, "full").await, client.directory_in(3, "third").await);
     world.memory.store(1 << 20, Ordering::Relaxed);
-    world.planted.lock().commits_need_room = commits_need_room;
+    world.injected.lock().commits_need_room = commits_need_room;
     world.stop(1).await;
     world.start(1).await;
     client.create(Ino::ROOT, "new", NewNode::File).await.unwrap();
@@ -57,7 +57,7 @@ async fn a_full_node_refuses_growth_and_takes_what_frees() {
     client.acknowledges = true;
     let full = || is_full(&world, 0);
     let file = |text: &str| create(Ino::ROOT, text, NewNode::File);
-    // Its client has lost the answer.
+    // Its client has lost the reply.
     let other = Client::new(&world, 2);
     let lost = other.op();
     let made = other.write_as(lost, file("made")).await;

@@ -1,4 +1,4 @@
-//! What surrounds an answer: proofs that a session lives, and requests that are passed on.
+//! What surrounds a reply: proofs that a session lives, and requests that are passed on.
 
 use crate::world::{Client, VOLUME, World, addr, create, name};
 use fusefs_types::{
@@ -36,11 +36,11 @@ async fn only_a_partition_that_knows_the_living_session_proves_it() {
     assert!(lease(asks(true)).await.unwrap() > 0);
     let newer = Token { attach: 0, incarnation: Incarnation(2) };
     let fence = Internal::Fence { session: client.session, token: newer };
-    world.order(0, NodeCall::Command(ONE, fence)).await.unwrap();
+    world.command(0, NodeCall::Command(ONE, fence)).await.unwrap();
     assert_eq!(lease(asks(true)).await, Err(FsError::Fenced), "an older client gets no answer, and no lease");
     assert!(lease(Envelope { token: newer, ..asks(true) }).await.unwrap() > 0);
     let end = Internal::EndSession { session: client.session, revoked: true };
-    world.order(0, NodeCall::Command(ONE, end)).await.unwrap();
+    world.command(0, NodeCall::Command(ONE, end)).await.unwrap();
     assert_eq!(lease(Envelope { token: newer, ..asks(true) }).await, Err(FsError::Fenced));
 }
 
@@ -56,9 +56,9 @@ async fn a_session_reads_nothing_when_its_end_is_over_everywhere() {
     *world.net.attach_error.lock() = Some(FsError::Stale);
     assert_eq!(ended.getattr(Ino::ROOT).await.unwrap_err(), FsError::Fenced);
     client.getattr(Ino::ROOT).await.unwrap();
-    // A session that reads here is one that the partition hears the end of.
+    // The partition is notified of the end of a session that reads here.
     let end = Internal::EndSession { session: client.session, revoked: true };
-    world.order(0, NodeCall::Command(ONE, end)).await.unwrap();
+    world.command(0, NodeCall::Command(ONE, end)).await.unwrap();
     assert_eq!(client.getattr(Ino::ROOT).await.unwrap_err(), FsError::Fenced);
 }
 
@@ -122,13 +122,22 @@ async fn a_session_stays_within_the_limits_of_its_secret() {
     assert_eq!(make(&reader, users, "a").await, Err(FsError::ReadOnly));
     assert_eq!(look(&reader, list(users)).await, Ok(()));
     let (ino, owner) = (file, LockOwner { space: LockSpace::Flock, id: 1 });
-    let lock = SetLock { ino, owner, start: 0, end: LOCK_END, op: LockOp::Read, pid: 1, wait: false };
+    let lock = SetLock {
+        ino,
+        owner,
+        start: 0,
+        end: LOCK_END,
+        op: LockOp::Read,
+        pid: 1,
+        wait: false,
+        memory: Default::default(),
+    };
     let locked = node.serve_write(with(&reader), Write::SetLock(lock)).await.result;
     assert!(locked.is_ok(), "applications may lock what they read: {locked:?}");
 
     let confined = SessionLimits::new(false, "users/jane");
     let denied = Err(FsError::AccessDenied);
-    for (read, answer) in [
+    for (read, reply) in [
         (Read::GetAttr { ino: Ino::ROOT }, Ok(())),
         (lookup(Ino::ROOT, "users"), Ok(())),
         (lookup(Ino::ROOT, "other"), denied),
@@ -139,7 +148,7 @@ async fn a_session_stays_within_the_limits_of_its_secret() {
         (list(jane), Ok(())),
         (lookup(jane, "users"), Ok(())),
     ] {
-        assert_eq!(look(&confined, read.clone()).await, answer, "{read:?}");
+        assert_eq!(look(&confined, read.clone()).await, reply, "{read:?}");
     }
     assert_eq!((make(&confined, users, "b").await, make(&confined, jane, "b").await), (denied, Ok(())));
     let (old, new) = (name("b"), name("c"));
@@ -149,7 +158,7 @@ async fn a_session_stays_within_the_limits_of_its_secret() {
     assert_eq!(look(&confined, list(joe)).await, Ok(()), "a known limit: inodes are not confined (docs/LIMITS.md)");
 }
 
-/// The masters answered a detaching orchestrator although the partition could not log the end of the session.
+/// The masters replied to a detaching orchestrator although the partition could not log the end of the session.
 /// Checks: PROTOCOL 14.
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_heard_of_a_sessions_end_does_not_serve_it_when_it_leads() {
@@ -159,7 +168,7 @@ async fn a_replica_that_heard_of_a_sessions_end_does_not_serve_it_when_it_leads(
     let leader = world.leader(ONE).await;
     for follower in (0..3).filter(|n| *n != leader) {
         let end = Internal::EndSession { session: client.session, revoked: true };
-        let refused = world.order(follower, NodeCall::Command(ONE, end)).await.unwrap_err();
+        let refused = world.command(follower, NodeCall::Command(ONE, end)).await.unwrap_err();
         assert_eq!(refused.error, FsError::NotLeader);
     }
     world.stop(leader).await;
@@ -167,7 +176,7 @@ async fn a_replica_that_heard_of_a_sessions_end_does_not_serve_it_when_it_leads(
     assert_eq!(client.getattr(Ino::ROOT).await.unwrap_err(), FsError::Fenced);
     other.create(Ino::ROOT, "late", NewNode::File).await.unwrap();
     let end = Internal::EndSession { session: client.session, revoked: true };
-    world.order(world.leader(ONE).await, NodeCall::Command(ONE, end)).await.unwrap();
+    world.command(world.leader(ONE).await, NodeCall::Command(ONE, end)).await.unwrap();
     assert_eq!(client.create(Ino::ROOT, "later", NewNode::File).await.unwrap_err(), FsError::Stale, "the log says so");
 }
 
@@ -195,7 +204,7 @@ async fn a_follower_passes_on_what_cannot_reach_its_leader_and_nothing_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_that_is_confined_to_a_directory_gets_no_read_lease() {
+async fn a_session_that_is_confined_to_a_directory_gets_only_narrow_read_leases() {
     let token = ClusterToken::new(b"a-token-of-this-cluster").unwrap();
     let world = World::with_token(1, 1, Some(token.clone())).await;
     let (client, node) = (Client::new(&world, 1), world.node(0));
@@ -203,13 +212,16 @@ async fn a_session_that_is_confined_to_a_directory_gets_no_read_lease() {
     sleep_until(Instant::now() + Duration::from_secs(11)).await;
     for part in ["", "/jane", ""] {
         let limits = SessionLimits::new(true, part);
-        let mut is_leased = false;
+        let (mut is_full, mut is_leased) = (false, false);
         for _ in 0..3 {
             let credential = token.limited_secret(client.session, VOLUME, &limits);
-            let read = Read::GetAttr { ino }.with_lease(Default::default());
+            let read = Read::GetAttr { ino }
+                .with_lease(fusefs_types::read_lease::ReadLeaseRequest { accepts_narrow: true, ..Default::default() });
             let reply = node.serve_read(Envelope { credential, ..client.envelope(None) }, PartitionId(0), read).await;
-            is_leased |= matches!(reply.result.unwrap(), ReadReply::Leased(..));
+            if let ReadReply::Leased(_, grant) = reply.result.unwrap() {
+                (is_full, is_leased) = (is_full || grant.narrow.is_none(), true);
+            }
         }
-        assert_eq!(is_leased, part.is_empty(), "{part:?}");
+        assert_eq!((is_leased, is_full), (true, part.is_empty()), "{part:?}");
     }
 }

@@ -22,7 +22,7 @@ use fusefs_types::{
     stream::{ClientBody, ClientEvent, ServerBody},
     txn::Internal,
 };
-use fusefs_wire::calls::CallCounts;
+use fusefs_wire::framed::CallCounts;
 use futures::StreamExt;
 use std::{path::Path, sync::Arc, time::Duration};
 use tokio::{
@@ -47,7 +47,7 @@ impl Clock for Wall {
     }
 }
 
-/// The answers of [`Net`] over gRPC, in the name of one cluster.
+/// The replies of [`Net`] over gRPC, in the name of one cluster.
 struct Scripted(Net, ClusterId);
 
 #[tonic::async_trait]
@@ -56,20 +56,20 @@ impl master_server::Master for Scripted {
         let (envelope, call, _) = convert::from_request(request.into_inner()).unwrap();
         if matches!(call, MasterCall::Register(_)) && envelope.credential != TOKEN {
             let message = auth::refusal("the master", &envelope.credential);
-            let refused = MasterRefusal { error: FsError::Unauthenticated, message, leader: None };
+            let refused = MasterRefusal { error: FsError::Unauthenticated, message, leader: None, cause: None };
             return Ok(Response::new(convert::response(&Err(refused))));
         }
-        let mut answer = self.0.master("", envelope, &call).await.unwrap();
-        if let Ok(MasterReply::Registered(_)) = answer {
-            answer = Ok(MasterReply::Registered(self.1));
+        let mut reply = self.0.master("", envelope, &call).await.unwrap();
+        if let Ok(MasterReply::Registered(_)) = reply {
+            reply = Ok(MasterReply::Registered(self.1));
         }
-        Ok(Response::new(convert::response(&answer)))
+        Ok(Response::new(convert::response(&reply)))
     }
     type CallLongStream = futures::stream::Iter<std::vec::IntoIter<Result<pb::MasterResponse, Status>>>;
     async fn call_long(&self, request: Request<pb::MasterRequest>) -> Result<Response<Self::CallLongStream>, Status> {
         let (envelope, call, _) = convert::from_request(request.into_inner()).unwrap();
-        let answer = self.0.master("", envelope, &call).await.unwrap();
-        let parts: Vec<_> = convert::responses(&answer).into_iter().map(Ok).collect();
+        let reply = self.0.master("", envelope, &call).await.unwrap();
+        let parts: Vec<_> = convert::responses(&reply).into_iter().map(Ok).collect();
         Ok(Response::new(futures::stream::iter(parts)))
     }
     type WatchMapStream = futures::stream::Pending<Result<pb::WatchMapResponse, Status>>;
@@ -166,7 +166,7 @@ pub fn replica(running: &Running) -> ReplicaSpec {
     }
 }
 
-/// Sends until the answer is not about waiting.
+/// Sends until the reply is not about waiting.
 async fn write(t: &GrpcTransport, addr: &str, envelope: &Envelope, text: &str) -> Result<WriteReply, FsError> {
     loop {
         let reply = t.write(addr, envelope.clone(), &create(Ino::ROOT, text, NewNode::File)).await.unwrap();
@@ -184,9 +184,9 @@ pub async fn http(addr: &str, path: &str, token: &[u8]) -> String {
     let mut stream = TcpStream::connect(addr).await.unwrap();
     let head = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\nauthorization: Bearer ");
     stream.write_all(&[head.as_bytes(), token, b"\r\n\r\n"].concat()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    answer
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply).await.unwrap();
+    reply
 }
 
 #[tokio::test]
@@ -203,8 +203,8 @@ async fn one_port_serves_clients_masters_and_people_across_a_restart() {
 
     let stranger = Envelope { credential: Bytes::new(), ..session_envelope(session, 2) };
     assert_eq!(write(&t, &running.addr, &stranger, "b").await, Err(FsError::Unauthenticated));
-    let order = NodeCall::Fsck(PartitionId(1));
-    let refused = t.node(&running.addr, session_envelope(session, 3), &order).await.unwrap();
+    let command = NodeCall::Fsck(PartitionId(1));
+    let refused = t.node(&running.addr, session_envelope(session, 3), &command).await.unwrap();
     assert_eq!(refused.result, Err(FsError::Unauthenticated.into()));
     assert_eq!(refused.head.hlc.0, 0, "a stranger learns nothing, not even the time");
 
@@ -265,7 +265,7 @@ async fn operations_of_a_mount_do_without_http_and_mean_the_same() {
     let read = async |envelope| t.read(&running.addr, envelope, PartitionId(0), &lookup).await.unwrap().result;
     let found = read(session_envelope(session, 0)).await;
     assert!(matches!(found, Ok(ReadReply::Entry { entry: Some(_), .. })), "{found:?}");
-    // The connection has greeted with a good credential. Each request needs one of its own.
+    // The connection's handshake had a good credential. Each request needs one of its own.
     let stranger = Envelope { credential: Bytes::new(), ..session_envelope(session, 0) };
     assert_eq!(read(stranger).await.map_err(|r| r.error), Err(FsError::Unauthenticated));
     let other = Envelope { session: SessionId(8), ..session_envelope(session, 0) };
@@ -273,7 +273,7 @@ async fn operations_of_a_mount_do_without_http_and_mean_the_same() {
     running.end().await.unwrap();
 }
 
-/// As `fusefs fsck` does. What the masters do is not for people, whatever their role is.
+/// As `fusefs fsck` does. What the masters do is not for holders of access tokens, whatever their role is.
 /// Checks: PROTOCOL 50.
 #[tokio::test]
 async fn admins_check_partitions_with_access_tokens_that_the_masters_know() {
@@ -287,30 +287,30 @@ async fn admins_check_partitions_with_access_tokens_that_the_masters_know() {
         Envelope { credential: ClusterToken::new(TOKEN).unwrap().access_token(&claim), ..cluster_envelope() }
     };
     let ask = async |id, role, call: NodeCall| loop {
-        let answer = t.node(&running.addr, envelope(id, role), &call).await.unwrap().result;
-        match answer.map_err(|r| r.error) {
+        let reply = t.node(&running.addr, envelope(id, role), &call).await.unwrap().result;
+        match reply.map_err(|r| r.error) {
             Err(e) if e.is_retryable() => tokio::task::yield_now().await, // no replica leads yet
-            answer => return answer,
+            reply => return reply,
         }
     };
     let (fsck, denied) = (NodeCall::Fsck(partition), Err(FsError::Unauthenticated));
-    assert_eq!(ask(LISTED_TOKEN, AccessRole::Admin, fsck.clone()).await, Ok(NodeReply::Problems(vec![])));
+    assert_eq!(ask(LISTED_TOKEN, AccessRole::Admin, fsck.clone()).await, Ok(NodeReply::Problems(vec![], None)));
     assert_eq!(ask(LISTED_TOKEN + 1, AccessRole::Admin, fsck.clone()).await, denied, "it was revoked");
     assert_eq!(ask(LISTED_TOKEN, AccessRole::Operator, fsck).await, denied);
     let destroy = NodeCall::DestroyReplica(partition, ReplicaId(1), running.node);
     assert_eq!(ask(LISTED_TOKEN, AccessRole::Admin, destroy).await, denied);
     for (read, allowed) in [(Read::StatFs, true), (Read::GetAttr { ino: Ino::ROOT }, false)] {
         let envelope = envelope(LISTED_TOKEN, AccessRole::Operator);
-        let answer = t.read(&running.addr, envelope, partition, &read).await.unwrap().result;
-        assert_eq!(answer.is_ok(), allowed, "{answer:?}");
+        let reply = t.read(&running.addr, envelope, partition, &read).await.unwrap().result;
+        assert_eq!(reply.is_ok(), allowed, "{reply:?}");
     }
     // The request would go on with the cluster token.
     let stranger = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     stranger.set_nonblocking(true).unwrap();
     let relay = stranger.local_addr().unwrap().to_string();
     let envelope = Envelope { relay, ..envelope(LISTED_TOKEN, AccessRole::Admin) };
-    let answer = t.node(&running.addr, envelope, &NodeCall::Fsck(partition)).await.unwrap().result;
-    assert_eq!(answer.map_err(|r| r.error), Err(FsError::Unavailable));
+    let reply = t.node(&running.addr, envelope, &NodeCall::Fsck(partition)).await.unwrap().result;
+    assert_eq!(reply.map_err(|r| r.error), Err(FsError::Unavailable));
     assert!(stranger.accept().is_err(), "this node has connected to it");
     running.end().await.unwrap();
 }
@@ -389,6 +389,7 @@ async fn a_metanode_that_returns_serves_no_session_that_ended_meanwhile() {
         silent_ms: 0,
         attached: vec![PartitionId(1)],
         ending,
+        access: None,
     };
     let master = master_that_knows(ClusterId(8), vec![known(ended, true), known(living, false)]).await;
     let running = run(settings(dir.path(), &master)).await;

@@ -14,7 +14,7 @@ use fusefs_meta_state::LEVEL;
 use fusefs_types::{
     Extent, FsError, Ino, ObjectId, PartitionId, Source,
     cluster::{NodeCall, StoreCredentials},
-    ops::{Append, Commit, CommitFile, NewNode, Piece, Read, ReadReply, STAGING_LEVEL, Write},
+    ops::{Append, Commit, CommitFile, NewNode, Piece, Read, ReadReply, Write},
     txn::Internal,
 };
 
@@ -23,7 +23,7 @@ const SIZE: usize = 100_000;
 
 async fn raise(world: &World, level: u32) {
     let command = NodeCall::Command(PARTITION, Internal::SetLevel { level });
-    world.order(world.leader(PARTITION).await, command).await.unwrap();
+    world.command(world.leader(PARTITION).await, command).await.unwrap();
 }
 
 async fn file(client: &Client<'_>, n: usize) -> Ino {
@@ -40,8 +40,6 @@ async fn staged_files_are_packed_soon_also_by_the_next_leader() {
     let world = World::new(3, 1).await;
     let client = Client::new(&world, 1);
     let mut files = vec![file(&client, 0).await];
-    raise(&world, STAGING_LEVEL - 1).await;
-    assert_eq!(client.write(commit(files[0], 0, &[1; SIZE])).await, Err(FsError::UseObject), "not at this level");
     raise(&world, LEVEL).await;
     for n in 1..100 {
         files.push(file(&client, n).await);
@@ -98,14 +96,15 @@ async fn a_checkpoint_waits_until_staged_data_is_packed() {
 async fn a_full_partition_refuses_staging_for_good_under_that_operation_and_makes_room() {
     const MOST: u64 = 2 << 20;
     let world = World::new(1, 1).await;
-    world.planted.lock().staged_max = Some(MOST);
+    world.injected.lock().staged_max = Some(MOST);
     world.stop(0).await;
     world.start(0).await;
     let client = Client::new(&world, 1);
     let ino = file(&client, 0).await;
     raise(&world, LEVEL).await;
     let pieces = vec![Piece::Inline { offset: 0, bytes: vec![7; SIZE].into() }];
-    let append = Write::Append(Append { answered: true, trunc_seq: u64::MAX, ..Append::new(ino, pieces, SIZE as u64) });
+    let append =
+        Write::Append(Append { acknowledged: true, trunc_seq: u64::MAX, ..Append::new(ino, pieces, SIZE as u64) });
     let (mut op, mut taken) = (client.op(), 0);
     while client.write_as(op, append.clone()).await.is_ok() {
         (op, taken) = (client.op(), taken + SIZE as u64);

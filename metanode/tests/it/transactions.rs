@@ -30,8 +30,8 @@ async fn raise(world: &World) {
 pub async fn raise_to(world: &World, level: u32) {
     let ids: Vec<PartitionId> = world.net.map.lock().partitions.iter().map(|p| p.id).collect();
     for id in ids {
-        let order = NodeCall::Command(id, Internal::SetLevel { level });
-        world.order(world.leader(id).await, order).await.unwrap();
+        let command = NodeCall::Command(id, Internal::SetLevel { level });
+        world.command(world.leader(id).await, command).await.unwrap();
     }
 }
 
@@ -227,11 +227,11 @@ async fn impossible_exchanges_are_refused() {
     raise(&world).await;
     let client = Client::new(&world, 1);
     let (one, two) = (client.directory_in(1, "one").await, client.directory_in(2, "two").await);
-    let top = client.create(one, "top", NewNode::Directory).await.unwrap().ino;
-    let low = client.create(top, "low", NewNode::Directory).await.unwrap().ino;
+    let root_dir = client.create(one, "top", NewNode::Directory).await.unwrap().ino;
+    let low = client.create(root_dir, "low", NewNode::Directory).await.unwrap().ino;
     client.create(low, "file", NewNode::File).await.unwrap();
     let exchange = |from, to| client.write(rename_with(RenameMode::Exchange, from, to));
-    for below in [(top, "low"), (low, "file")] {
+    for below in [(root_dir, "low"), (low, "file")] {
         assert_eq!(exchange((one, "top"), below).await, Err(FsError::Invalid), "below itself");
         assert_eq!(exchange(below, (one, "top")).await, Err(FsError::Invalid), "the other way round");
     }
@@ -244,28 +244,13 @@ async fn impossible_exchanges_are_refused() {
     at_rest(&world).await;
 }
 
-/// A metanode of an earlier version would stop its replica at a command that it does not know.
 /// Checks: SEMANTICS special-renames.
 #[tokio::test(start_paused = true)]
-async fn whiteouts_wait_until_all_replicas_know_them() {
+async fn a_rename_leaves_a_whiteout_within_and_across_partitions() {
     let world = World::new(3, 2).await;
-    raise_to(&world, 3).await;
     let client = Client::new(&world, 1);
     let two = client.directory_in(2, "two").await;
     let file = client.create(Ino::ROOT, "f", NewNode::File).await.unwrap().ino;
-    let op = client.op();
-    for _ in 0..2 {
-        let refused = client.write_as(op, rename_with(WHITEOUT, (Ino::ROOT, "f"), (Ino::ROOT, "g"))).await;
-        assert_eq!(refused, Err(FsError::Invalid));
-    }
-    let exchange = rename_with(RenameMode::Exchange, (Ino::ROOT, "f"), (two, "g"));
-    assert_eq!(client.write(exchange).await, Err(FsError::Invalid));
-    assert_eq!(client.lookup(Ino::ROOT, "f").await, Ok(Some(file)));
-    for node in 0..3 {
-        let status = world.node(node).host().group(PartitionId(1)).unwrap().status();
-        assert_eq!(status.stopped, None, "replica on node {node}");
-    }
-    raise(&world).await;
     for (from, to) in [((Ino::ROOT, "f"), (Ino::ROOT, "g")), ((Ino::ROOT, "g"), (two, "h"))] {
         let reply = client.write(rename_with(WHITEOUT, from, to)).await;
         let Ok(WriteReply::WhitedOut { ino, replaced: None, whiteout }) = reply else { panic!("{reply:?}") };
@@ -281,58 +266,33 @@ async fn whiteouts_wait_until_all_replicas_know_them() {
 async fn what_other_partitions_have_of_a_directory_counts_for_its_quota() {
     let world = World::apart().await;
     let client = Client::new(&world, 1);
-    let top = client.directory_in(1, "top").await;
+    let root_dir = client.directory_in(1, "top").await;
     let mut below = Vec::new();
     for i in 0..20 {
-        let sub = client.create(top, &format!("s{i}"), NewNode::Directory).await.unwrap().ino;
+        let sub = client.create(root_dir, &format!("s{i}"), NewNode::Directory).await.unwrap().ino;
         below.extend([sub, client.create(sub, "f", NewNode::File).await.unwrap().ino]);
     }
     assert!(below.iter().any(|ino| ino.0 / SPAN == 1), "none is in the other partition");
     let leader = world.leader(PartitionId(1)).await;
     let ask =
         || async { world.node(leader).read(client.envelope(None), PartitionId(1), Read::Quotas { project: 0 }).await };
-    assert_eq!(ask().await.unwrap_err().error, FsError::UpgradeNeeded, "replicas of earlier versions would not count");
     raise(&world).await;
     ask().await.unwrap();
     let limit = Some(Amount { bytes: 1 << 30, inodes: 0 });
-    for step in [QuotaStep::Limit { top, limit }, QuotaStep::Top { top, project: 1 }] {
-        world.order(leader, NodeCall::Command(PartitionId(1), Internal::Quota(step))).await.unwrap();
+    for step in [QuotaStep::Limit { root_dir, limit }, QuotaStep::RootDir { root_dir, project: 1 }] {
+        world.command(leader, NodeCall::Command(PartitionId(1), Internal::Quota(step))).await.unwrap();
     }
     for ino in below {
         eventually("it counts", || async { client.getattr(ino).await.unwrap().project == 1 }).await;
     }
 }
 
-/// The masters raise the partitions of a volume one after the other, and those of earlier versions not at all.
-/// Checks: SEMANTICS special-renames.
-#[tokio::test(start_paused = true)]
-async fn an_exchange_with_a_partition_that_does_not_know_it_is_refused_and_locks_nothing() {
-    let world = World::apart().await;
-    let client = Client::new(&world, 1);
-    let (one, two) = (client.directory_in(1, "one").await, client.directory_in(2, "two").await);
-    let files = [(one, "x"), (two, "y")];
-    for (dir, text) in files {
-        client.create(dir, text, NewNode::File).await.unwrap();
-    }
-    raise_to(&world, 3).await;
-    let raise = NodeCall::Command(PartitionId(1), Internal::SetLevel { level: LEVEL });
-    world.order(world.leader(PartitionId(1)).await, raise).await.unwrap();
-    let exchange = rename_with(RenameMode::Exchange, files[0], files[1]);
-    assert_eq!(client.write(exchange).await, Err(FsError::Invalid));
-    for (dir, text) in files {
-        client.write(unlink(dir, text, false)).await.unwrap();
-    }
-    at_rest(&world).await;
-}
-
-/// Wherever its inode is: in the partition of the old name, in that of the new one, or in a third one. While there may
-/// be replicas of the earlier version, only the first case takes one round.
+/// Wherever its inode is: in the partition of the old name, in that of the new one, or in a third one.
 /// Checks: SEMANTICS atomic-operations.
 #[tokio::test(start_paused = true)]
 async fn a_file_moves_to_another_partition_in_one_round_of_steps() {
     const ROUND_MS: u64 = 1_000;
     let world = World::three_apart().await;
-    raise_to(&world, 3).await;
     let client = Client::new(&world, 1);
     let mut dirs = Vec::new();
     for partition in 1..=3 {
@@ -343,14 +303,13 @@ async fn a_file_moves_to_another_partition_in_one_round_of_steps() {
         client.create(*dir, "first", NewNode::File).await.unwrap(); // introduces the session
     }
     world.net.step_ms.store(ROUND_MS, Ordering::Relaxed);
-    for (level, from, to) in [(3, 0, 1), (3, 1, 2), (3, 2, 0), (4, 0, 1), (4, 1, 0), (4, 0, 1), (4, 1, 2), (4, 2, 1)] {
-        raise_to(&world, level).await;
+    for (from, to) in [(0, 1), (1, 0), (0, 1), (1, 2), (2, 1)] {
         let (before, begin) = (client.getattr(file).await.unwrap().ctime, Instant::now());
         let moved = client.write(rename(dirs[from], "f", dirs[to], "f")).await;
         let took = begin.elapsed();
         assert_eq!(moved, Ok(WriteReply::Renamed { ino: file, replaced: None }));
         let is_quick = took < Duration::from_millis(2 * ROUND_MS);
-        assert_eq!(is_quick, level > 3 || from == 0, "level {level}, from {from} to {to}: {took:?}");
+        assert!(is_quick, "from {from} to {to}: {took:?}");
         assert!(client.getattr(file).await.unwrap().ctime > before, "from {from} to {to}");
     }
     at_rest(&world).await;

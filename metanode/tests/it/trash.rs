@@ -7,10 +7,9 @@ use crate::{
 };
 use fusefs_meta_state::LEVEL;
 use fusefs_types::{
-    FsError, Hlc, Ino, PartitionId,
+    Hlc, Ino, PartitionId,
     cluster::NodeCall,
-    ops::{NewNode, Read, ReadReply, Recall, Unlink, Write},
-    trash::RemovedId,
+    ops::{NewNode, Read, ReadReply, Unlink, Untrash, Write},
     txn::Internal,
 };
 use std::{sync::atomic::Ordering, time::Duration};
@@ -23,7 +22,7 @@ async fn seconds(n: u64) {
 async fn keep_removed(world: &World, keep_ms: u64) {
     let leader = world.leader(PartitionId(1)).await;
     for internal in [Internal::SetLevel { level: LEVEL }, Internal::SetTrash { keep_ms, generation: 1 }] {
-        world.order(leader, NodeCall::Command(PartitionId(1), internal)).await.unwrap();
+        world.command(leader, NodeCall::Command(PartitionId(1), internal)).await.unwrap();
     }
 }
 
@@ -38,15 +37,8 @@ async fn removed_files_are_kept_for_their_time_whoever_leads() {
     let world = World::new(1, 1).await;
     let client = Client::new(&world, 1);
     world.leader(PartitionId(1)).await;
-    let early = NodeCall::Command(PartitionId(1), Internal::SetTrash { keep_ms: 60_000, generation: 1 });
-    assert_eq!(world.order(0, early).await.unwrap_err().error, FsError::UpgradeNeeded);
-    let id = RemovedId { ino: Ino(2), removed: Hlc(1) };
-    let recall = |id, to: &str| Write::Recall(Recall { id, uid: 0, to: Some((Ino::ROOT, name(to))) });
-    let op = client.op();
-    assert_eq!(client.write_as(op, recall(id, "f")).await, Err(FsError::NotSupported), "nor can a client log it");
-
+    let untrash = |id, to: &str| Write::Untrash(Untrash { id, uid: 0, to: Some((Ino::ROOT, name(to))) });
     keep_removed(&world, 60_000).await;
-    assert_eq!(client.write_as(op, recall(id, "f")).await, Err(FsError::NotSupported), "sent again, it has its answer");
     let ino = client.create(Ino::ROOT, "f", NewNode::File).await.unwrap().ino;
     client.write(commit(ino, 0, b"kept")).await.unwrap();
     seconds(11).await;
@@ -58,7 +50,7 @@ async fn removed_files_are_kept_for_their_time_whoever_leads() {
     assert_eq!((usage(&world, 1).await.trash_inodes, content(&client, ino).await), (1, b"kept".to_vec()));
     let list = Read::ListTrash { ino: Ino::ROOT, removed: Hlc(0), uid: 0, limit: 1 };
     let ReadReply::Trash { names, .. } = client.read(list).await.unwrap() else { panic!("no list") };
-    client.write(recall(names[0].id, "again")).await.unwrap();
+    client.write(untrash(names[0].id, "again")).await.unwrap();
     assert_eq!(client.lookup(Ino::ROOT, "again").await, Ok(Some(ino)));
 
     unlink(&client, "again").await;

@@ -1,4 +1,4 @@
-//! Ways around cut wires: calls, event streams and steps that are passed on, and maps on disk.
+//! Routes around broken links: calls, event streams and steps that are passed on, and maps on disk.
 
 use crate::{
     background::usage,
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 const ONE: PartitionId = PartitionId(1);
 
 #[tokio::test(start_paused = true)]
-async fn masters_see_who_asks_through_a_metanode_and_strangers_are_not_passed_on() {
+async fn masters_see_who_asks_through_a_metanode_and_unauthenticated_callers_are_not_passed_on() {
     let token = ClusterToken::new(b"0123456789abcdef0123").unwrap();
     let world = World::with_token(1, 1, Some(token.clone())).await;
     let (client, node, map) = (Client::new(&world, 1), world.node(0), || MasterCall::GetMap(VOLUME));
@@ -28,8 +28,8 @@ async fn masters_see_who_asks_through_a_metanode_and_strangers_are_not_passed_on
     let mount = Envelope { session: SessionId(0), credential: token.mount_token(&claim), ..client.envelope(None) };
     let session = client.envelope(None);
     for asker in [&session, &mount] {
-        let answer = node.pass_master(asker, map()).await;
-        assert!(matches!(answer, Ok(MasterReply::Map(_))), "{answer:?}");
+        let reply = node.pass_master(asker, map()).await;
+        assert!(matches!(reply, Ok(MasterReply::Map(_))), "{reply:?}");
         let seen = std::mem::take(&mut *world.net.map_askers.lock());
         let who = |e: &Envelope| (e.session, e.token, e.credential.clone());
         assert_eq!(seen.iter().map(who).collect::<Vec<_>>(), [who(asker)], "once, and as nobody else");
@@ -62,13 +62,13 @@ async fn a_passed_on_event_stream_carries_both_directions() {
     client.read(Read::Open { ino, write: false, name: None, beyond: None }).await.unwrap();
     client.write(Write::Unlink(Unlink { parent: Ino::ROOT, name: name("f"), directory: false })).await.unwrap();
     assert_eq!(usage(&world, 1).await.orphans, 1, "the client has it open");
-    // The leader asks whether that is still so. Only the answer frees the file: no close is ever told.
-    let answers = async {
+    // The leader asks whether that is still so. Only the reply frees the file: no close is ever reported.
+    let replies = async {
         while let Some(Ok(event)) = stream.receive.next().await {
             let order = client.envelope(None).order;
             let body = match event.body {
-                ServerBody::HoldersAsked { group, term, inos } => {
-                    ClientBody::Holders { group, term, asked: inos, held: Vec::new(), order }
+                ServerBody::HeldInodesQuery { group, term, inos } => {
+                    ClientBody::HeldInodes { group, term, asked: inos, held: Vec::new(), order }
                 }
                 ServerBody::OpenFilesAsked { group, term, .. } => {
                     ClientBody::OpenFiles { group, term, order, inos: Vec::new(), doubt: 0 }
@@ -80,7 +80,7 @@ async fn a_passed_on_event_stream_carries_both_directions() {
     };
     tokio::select! {
         () = eventually("the orphan is freed", || async { usage(&world, 1).await.orphans == 0 }) => {}
-        () = answers => panic!("the stream ended"),
+        () = replies => panic!("the stream ended"),
     }
 }
 
@@ -88,7 +88,7 @@ async fn a_passed_on_event_stream_carries_both_directions() {
 async fn orders_are_executed_by_the_node_that_is_meant() {
     let world = World::new(3, 1).await;
     let destroy = NodeCall::DestroyReplica(ONE, ReplicaId(12), node_id(1));
-    let refused = world.order(0, destroy.clone()).await.unwrap_err();
+    let refused = world.command(0, destroy.clone()).await.unwrap_err();
     assert_eq!(refused.error, FsError::NotFound, "it is not meant for this one");
     let relayed = Envelope { relay: addr(1), ..world.envelope() };
     assert_eq!(world.node(0).call(relayed, destroy).await, Ok(NodeReply::Ok));
@@ -136,7 +136,7 @@ async fn steps_go_around_a_cut_wire() {
     panic!("no step was passed on");
 }
 
-/// The two have no partition in common: only calls without an answer show that the wire is cut.
+/// The two have no partition in common: only calls without a reply show that the link is broken.
 #[tokio::test(start_paused = true)]
 async fn steps_to_strangers_go_around_a_cut_wire() {
     let world = World::three_apart().await;

@@ -4,12 +4,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use fusefs_meta_client::{CallError, EventStream, MapStream, MasterClient, Strict, Transport};
 use fusefs_meta_state::fsck::{CheckReport, CheckStep, VolumeCheck};
-use fusefs_metanode::{Metanode, MetanodeComponents, MetanodeSettings, NodeIdentity, Planted};
+use fusefs_metanode::{Injected, Metanode, MetanodeComponents, MetanodeSettings, NodeIdentity};
 use fusefs_raft_host::{MemNet, MemNetSettings, PeerHandler, SimDisk, Timers};
 use fusefs_types::{
     Attr, Clock, ClusterId, FsError, FsResult, Hlc, Incarnation, Ino, KeyRange, MountId, Name, NodeId, PartitionId,
     ReplicaId, Rng, SessionId, StoreId, Token, VolumeId,
-    answered::{AnsweredBatch, BatchAnswer},
     auth::{ClusterToken, ClusterTokens, access_words},
     cluster::{
         MasterCall, MasterRefusal, MasterReply, Member, NodeCall, NodeReply, PartitionInfo, ReplicaSpec, SessionStatus,
@@ -19,6 +18,7 @@ use fusefs_types::{
     ops::{Create, Envelope, NewNode, Read, ReadReply, Refusal, Reply, ReplyHead, Write, WriteReply},
     stream::ClientEvent,
     txn::{PartReply, TxnMessage},
+    write_behind::{WriteBehindBatch, WriteBehindReply},
 };
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -74,19 +74,21 @@ pub struct Net {
     pub nodes: Mutex<BTreeMap<String, Arc<Metanode>>>,
     pub map: Mutex<VolumeMap>,
     pub attaches: Mutex<Vec<(SessionId, PartitionId)>>,
-    /// What a heartbeat is answered with.
+    /// The reply to a heartbeat.
     pub addresses: Mutex<Vec<(NodeId, String)>>,
-    /// Peers execute what they are sent, and their answer cannot be read, so many times.
+    /// Peers execute what they are sent, and their reply cannot be read, so many times.
     pub garble: AtomicU64,
-    /// So many steps of transactions do not arrive, and their senders hear nothing.
+    /// So many steps of transactions do not arrive, and their senders receive nothing.
     pub lost: AtomicU64,
-    /// What AttachSession answers instead of the token.
+    /// What AttachSession returns instead of the token.
     pub attach_error: Mutex<Option<FsError>>,
-    /// No master answers.
+    /// No master responds.
     pub masterless: AtomicBool,
     /// The masters refuse [`LISTED_TOKEN`], too.
     pub revoked: AtomicBool,
-    /// What ListSessions answers.
+    /// The last report of sessions that others wait for.
+    pub blockers: Mutex<fusefs_types::cluster::eviction::BlockerReport>,
+    /// What ListSessions returns.
     pub sessions: Mutex<Vec<SessionStatus>>,
     /// Envelopes in which the masters were asked for the map.
     pub map_askers: Mutex<Vec<Envelope>>,
@@ -137,15 +139,15 @@ impl Transport for Net {
     ) -> Result<Reply<ReadReply>, CallError> {
         reply(self.node(addr)?.serve_read(envelope, partition, read.clone()).await.result)
     }
-    async fn answered(
+    async fn write_behind(
         &self,
         addr: &str,
         envelope: Envelope,
         partition: PartitionId,
-        batch: &AnsweredBatch,
+        batch: &WriteBehindBatch,
         opened: &[Ino],
-    ) -> Result<Reply<BatchAnswer>, CallError> {
-        Ok(self.node(addr)?.serve_answered(envelope, partition, batch.clone(), opened.to_vec()).await)
+    ) -> Result<Reply<WriteBehindReply>, CallError> {
+        Ok(self.node(addr)?.serve_write_behind(envelope, partition, batch.clone(), opened.to_vec()).await)
     }
     async fn node(&self, addr: &str, envelope: Envelope, call: &NodeCall) -> Result<Reply<NodeReply>, CallError> {
         reply(self.node(addr)?.call(envelope, call.clone()).await)
@@ -168,17 +170,17 @@ impl Transport for Net {
         let other = if again { self.bystander(addr, message) } else { None };
         if let Some(other) = other {
             let relayed = Envelope { relay: addr.into(), ..envelope.clone() };
-            let answer = other.serve_peer(relayed, message.clone()).await;
+            let response = other.serve_peer(relayed, message.clone()).await;
             let _ = self.node(addr)?.serve_peer(envelope, message.clone()).await;
-            return Ok(answer);
+            return Ok(response);
         }
-        let answer = self.node(addr)?.serve_peer(envelope, message.clone()).await.result;
-        if answer.is_ok() && self.garble.load(Ordering::Relaxed) > 0 {
+        let response = self.node(addr)?.serve_peer(envelope, message.clone()).await.result;
+        if response.is_ok() && self.garble.load(Ordering::Relaxed) > 0 {
             self.garble.fetch_sub(1, Ordering::Relaxed);
             let reason = "unusable answer".into();
-            return Err(CallError { error: FsError::Invalid, unsent: false, reason });
+            return Err(CallError { error: FsError::Invalid, unsent: false, reason, cause: None });
         }
-        reply(answer)
+        reply(response)
     }
     async fn master(
         &self,
@@ -192,7 +194,7 @@ impl Transport for Net {
         if matches!(call, MasterCall::GetMap(_)) {
             self.map_askers.lock().push(envelope.clone());
         }
-        let refuse = |error| MasterRefusal { error, message: "scripted".into(), leader: None };
+        let refuse = |error| MasterRefusal { error, message: "scripted".into(), leader: None, cause: None };
         Ok(match call {
             MasterCall::Register(_) => Ok(MasterReply::Registered(CLUSTER)),
             MasterCall::Heartbeat(h) if h.addresses == 1 => {
@@ -208,6 +210,10 @@ impl Transport for Net {
                     Some(e) => Err(refuse(e)),
                     None => Ok(MasterReply::Attached(*token)),
                 }
+            }
+            MasterCall::ReportBlockers(report) => {
+                *self.blockers.lock() = report.clone();
+                Ok(MasterReply::Ok)
             }
             MasterCall::PermitDeletion(_) => Ok(MasterReply::Permit(Default::default())),
             MasterCall::StoreAccess(_) => Ok(MasterReply::StoreAccess(store(), StoreCredentials::default())),
@@ -232,10 +238,10 @@ impl Transport for Net {
             return node.pass_stream(envelope).await.map_err(refused);
         }
         let opened = node.open_stream(&envelope).map_err(refused)?;
-        let (answers, (send, mut said)) = (opened.answers(), mpsc::channel::<ClientEvent>(16));
+        let (replies, (send, mut said)) = (opened.replies(), mpsc::channel::<ClientEvent>(16));
         tokio::spawn(async move {
             while let Some(event) = said.recv().await {
-                answers.take(event.body);
+                replies.take(event.body);
             }
         });
         let receive = stream::unfold(opened, |mut opened| async move {
@@ -272,10 +278,8 @@ pub struct World {
     pub rng: Arc<SimRng>,
     /// Memory limit of nodes that start, in bytes; 0 = none.
     pub memory: AtomicU64,
-    /// Of the nodes that start next. At first the shortest one.
-    pub delegation_timeout_ms: AtomicU64,
     /// Bugs of nodes that start.
-    pub planted: Mutex<Planted>,
+    pub injected: Mutex<Injected>,
     /// Data directory of the node that starts next; None = all in memory.
     pub data: Mutex<Option<PathBuf>>,
     /// The cluster tokens that each node takes.
@@ -331,8 +335,7 @@ impl World {
             token,
             rng: SimRng::new(seed),
             memory: AtomicU64::new(0),
-            delegation_timeout_ms: AtomicU64::new(fusefs_types::limits::REVOKE_AFTER_MS),
-            planted: Mutex::new(Planted { newer: 1, ..Planted::default() }),
+            injected: Mutex::new(Injected { newer: 1, ..Injected::default() }),
             data: Mutex::default(),
             tokens: Mutex::default(),
             handlers: Mutex::default(),
@@ -369,7 +372,7 @@ impl World {
                     credentials: StoreCredentials::default(),
                 };
                 let n = (m.node.0 - node_id(0).0) as usize;
-                world.order(n, NodeCall::CreateReplica(spec)).await.unwrap();
+                world.command(n, NodeCall::CreateReplica(spec)).await.unwrap();
             }
         }
         for p in 1..=partitions {
@@ -387,11 +390,10 @@ impl World {
             masters: vec!["master:1".into()],
             object_grace_ms: 2_000,
             background_ms: 50,
-            delegation_timeout_ms: self.delegation_timeout_ms.load(Ordering::Relaxed),
             blob_segment_bytes: 64 << 10,
             memory: self.memory.load(Ordering::Relaxed),
             log_segment_bytes: 1 << 20,
-            planted: (*self.planted.lock()).into(),
+            injected: (*self.injected.lock()).into(),
             ..MetanodeSettings::new("")
         };
         let masters = fusefs_meta_client::MetaSettings::new(settings.masters.clone(), Bytes::new());
@@ -440,7 +442,7 @@ impl World {
         }
     }
 
-    pub async fn order(&self, node: usize, call: NodeCall) -> Result<NodeReply, Refusal> {
+    pub async fn command(&self, node: usize, call: NodeCall) -> Result<NodeReply, Refusal> {
         self.node(node).call(self.envelope(), call).await
     }
 
@@ -450,7 +452,10 @@ impl World {
             let nodes: Vec<(String, Arc<Metanode>)> =
                 self.net.nodes.lock().iter().map(|(a, n)| (a.clone(), n.clone())).collect();
             for (address, node) in nodes {
-                let ready = node.host().group(partition).is_some_and(|g| g.status().ready);
+                let is_at_floor = |m: &fusefs_metanode::PartitionMachine| {
+                    m.partition().is_ok_and(|p| p.level() >= fusefs_types::ops::FLOOR_LEVEL)
+                };
+                let ready = node.host().group(partition).is_some_and(|g| g.status().ready && g.read(is_at_floor));
                 if ready {
                     return address.trim_start_matches("node").trim_end_matches(":1").parse().unwrap();
                 }
@@ -466,8 +471,8 @@ impl World {
         let mut all = Vec::new();
         for id in ids {
             let leader = self.leader(id).await;
-            match self.order(leader, NodeCall::Fsck(id)).await.unwrap() {
-                NodeReply::Problems(problems) => all.extend(problems),
+            match self.command(leader, NodeCall::Fsck(id)).await.unwrap() {
+                NodeReply::Problems(problems, _) => all.extend(problems),
                 other => panic!("{other:?}"),
             }
         }
@@ -488,10 +493,10 @@ impl World {
                     check.take_map(&map);
                 }
                 CheckStep::Pause => tokio::time::sleep_until(Instant::now() + Duration::from_millis(20)).await,
-                CheckStep::Ask(partition, question) => {
+                CheckStep::Ask(partition, query) => {
                     let leader = self.leader(partition).await;
-                    match self.order(leader, NodeCall::Check(partition, question)).await.unwrap() {
-                        NodeReply::Checked(answer) => check.take(answer)?,
+                    match self.command(leader, NodeCall::Check(partition, query)).await.unwrap() {
+                        NodeReply::Checked(reply) => check.take(reply)?,
                         other => panic!("{other:?}"),
                     }
                 }
@@ -506,7 +511,7 @@ pub struct Client<'a> {
     pub world: &'a World,
     pub session: SessionId,
     pub token: Token,
-    /// Every request acknowledges the answers to all earlier ones.
+    /// Every request acknowledges the replies to all earlier ones.
     pub acknowledges: bool,
     next: AtomicU64,
     /// Number of the last open or close.
@@ -528,8 +533,9 @@ impl<'a> Client<'a> {
     pub fn envelope(&self, op: Option<OpId>) -> Envelope {
         let credential =
             self.world.token.as_ref().map(|t| Bytes::copy_from_slice(&t.session_secret(self.session, VOLUME)));
-        let answered = op.filter(|op| self.acknowledges && op.number > 1);
-        let acks = answered.map(|op| AckRange { mount: op.mount, origin: op.origin, first: 1, last: op.number - 1 });
+        let write_behind = op.filter(|op| self.acknowledges && op.number > 1);
+        let acks =
+            write_behind.map(|op| AckRange { mount: op.mount, origin: op.origin, first: 1, last: op.number - 1 });
         Envelope {
             session: self.session,
             token: self.token,

@@ -8,7 +8,7 @@ use crate::metanode::v1 as pb;
 use fusefs_types::{
     FsError, FsResult, Hlc, Ino, PartitionId, SessionId,
     check::{
-        CheckAnswer, CheckMarks, CheckPage, CheckQuestion, CheckedInode, CheckedName, CountedEntries, InodePlace, Mend,
+        CheckMarks, CheckPage, CheckQuery, CheckReply, CheckedInode, CheckedName, CountedEntries, InodePlace, Mend,
         NamePlace,
     },
     limits,
@@ -40,30 +40,30 @@ fn from_session(from: SessionId) -> pb::SessionsAsked {
     pb::SessionsAsked { from: common::id128(from.0) }
 }
 
-/// Question to the wire.
-pub fn question(partition: PartitionId, q: &CheckQuestion) -> pb::Check {
-    use pb::check::Question as Q;
-    let question = match q {
-        CheckQuestion::Marks => Q::Marks(pb::Empty {}),
-        CheckQuestion::Inodes(from, only) => {
+/// Query to the wire.
+pub fn query(partition: PartitionId, q: &CheckQuery) -> pb::Check {
+    use pb::check::Query as Q;
+    let query = match q {
+        CheckQuery::Marks => Q::Marks(pb::Empty {}),
+        CheckQuery::Inodes(from, only) => {
             Q::Inodes(pb::InodesAsked { from: from.ino.0, only: inos(only), counted: Some(counted(from.counted)) })
         }
-        CheckQuestion::Names(from, only) => Q::Names(pb::NamesAsked { from: Some(place(*from)), only: inos(only) }),
-        CheckQuestion::Sessions(from) => Q::Sessions(from_session(*from)),
+        CheckQuery::Names(from, only) => Q::Names(pb::NamesAsked { from: Some(place(*from)), only: inos(only) }),
+        CheckQuery::Sessions(from) => Q::Sessions(from_session(*from)),
     };
-    pb::Check { partition: partition.0, question: Some(question) }
+    pb::Check { partition: partition.0, query: Some(query) }
 }
 
-/// Question from the wire.
-pub fn from_question(c: pb::Check) -> FsResult<(PartitionId, CheckQuestion)> {
-    use pb::check::Question as Q;
-    let question = match c.question.ok_or(FsError::UpgradeNeeded)? {
-        Q::Marks(_) => CheckQuestion::Marks,
-        Q::Inodes(i) => CheckQuestion::Inodes(from_inode_place(i.from, i.counted), from_only(i.only)?),
-        Q::Names(n) => CheckQuestion::Names(from_place(need(n.from)?), from_only(n.only)?),
-        Q::Sessions(s) => CheckQuestion::Sessions(common::session(s.from)),
+/// Query from the wire.
+pub fn from_query(c: pb::Check) -> FsResult<(PartitionId, CheckQuery)> {
+    use pb::check::Query as Q;
+    let query = match c.query.ok_or(FsError::UpgradeNeeded)? {
+        Q::Marks(_) => CheckQuery::Marks,
+        Q::Inodes(i) => CheckQuery::Inodes(from_inode_place(i.from, i.counted), from_only(i.only)?),
+        Q::Names(n) => CheckQuery::Names(from_place(need(n.from)?), from_only(n.only)?),
+        Q::Sessions(s) => CheckQuery::Sessions(common::session(s.from)),
     };
-    Ok((PartitionId(c.partition), question))
+    Ok((PartitionId(c.partition), query))
 }
 
 fn inode(i: &CheckedInode) -> pb::CheckedInode {
@@ -122,47 +122,47 @@ fn from_marks(m: pb::CheckMarks) -> CheckMarks {
     CheckMarks { ended: m.ended, next: m.next, free, mended: m.mended }
 }
 
-/// Answer to the wire.
-pub fn answer(a: &CheckAnswer) -> pb::Checked {
-    use pb::checked::Answer as A;
-    let answer = match a {
-        CheckAnswer::Marks(m) => A::Marks(marks(m)),
-        CheckAnswer::Inodes(page) => A::Inodes(pb::CheckedInodes {
+/// Reply to the wire.
+pub fn reply(a: &CheckReply) -> pb::Checked {
+    use pb::checked::Reply as A;
+    let reply = match a {
+        CheckReply::Marks(m) => A::Marks(marks(m)),
+        CheckReply::Inodes(page) => A::Inodes(pb::CheckedInodes {
             rows: page.rows.iter().map(inode).collect(),
             looked: page.looked,
             next: page.next.map(|next| next.ino.0),
             counted: page.next.map(|next| counted(next.counted)),
         }),
-        CheckAnswer::Names(page) => A::Names(pb::CheckedNames {
+        CheckReply::Names(page) => A::Names(pb::CheckedNames {
             rows: page.rows.iter().map(name).collect(),
             looked: page.looked,
             next: page.next.map(place),
         }),
-        CheckAnswer::Sessions(page) => A::Sessions(pb::CheckedSessions {
+        CheckReply::Sessions(page) => A::Sessions(pb::CheckedSessions {
             rows: page.rows.iter().map(|s| common::id128(s.0).unwrap_or_default()).collect(),
             looked: page.looked,
             next: page.next.map(from_session),
         }),
     };
-    pb::Checked { answer: Some(answer) }
+    pb::Checked { reply: Some(reply) }
 }
 
-/// Answer from the wire; the message size bounds it.
-pub fn from_answer(a: pb::Checked) -> FsResult<CheckAnswer> {
-    use pb::checked::Answer as A;
-    Ok(match a.answer.ok_or(FsError::UpgradeNeeded)? {
-        A::Marks(m) => CheckAnswer::Marks(from_marks(m)),
-        A::Inodes(page) => CheckAnswer::Inodes(CheckPage {
+/// Reply from the wire; the message size bounds it.
+pub fn from_reply(a: pb::Checked) -> FsResult<CheckReply> {
+    use pb::checked::Reply as A;
+    Ok(match a.reply.ok_or(FsError::UpgradeNeeded)? {
+        A::Marks(m) => CheckReply::Marks(from_marks(m)),
+        A::Inodes(page) => CheckReply::Inodes(CheckPage {
             rows: page.rows.into_iter().map(from_inode).collect::<FsResult<_>>()?,
             looked: page.looked,
             next: page.next.map(|ino| from_inode_place(ino, page.counted)),
         }),
-        A::Names(page) => CheckAnswer::Names(CheckPage {
+        A::Names(page) => CheckReply::Names(CheckPage {
             rows: page.rows.into_iter().map(from_name).collect::<FsResult<_>>()?,
             looked: page.looked,
             next: page.next.map(from_place),
         }),
-        A::Sessions(page) => CheckAnswer::Sessions(CheckPage {
+        A::Sessions(page) => CheckReply::Sessions(CheckPage {
             rows: page.rows.into_iter().map(|s| common::session(Some(s))).collect(),
             looked: page.looked,
             next: page.next.map(|s| common::session(s.from)),

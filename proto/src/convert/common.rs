@@ -3,7 +3,7 @@
 use crate::common::v1 as pb;
 use fusefs_types::{
     ClusterId, FsError, FsResult, Hlc, Incarnation, Ino, KeyRange, MountId, NodeId, ObjectId, RangeKey, ReplicaId,
-    SessionId, StoreId, Token, VolumeId,
+    SessionId, StoreFault, StoreId, Token, VolumeId,
     cluster::{CodingKey, Member, ProbeCheck, SecretKey, StoreCredentials, StoreKind, StoreRecord},
     ids::{AckRange, OpId, Origin},
     limits,
@@ -270,12 +270,19 @@ fn from_store_kind(k: i32) -> FsResult<StoreKind> {
 
 /// Probe check to the wire.
 pub fn probe_check(c: &ProbeCheck) -> pb::ProbeCheck {
-    pb::ProbeCheck { name: c.name.clone(), ok: c.ok, required: c.required, detail: c.detail.clone() }
+    pb::ProbeCheck {
+        name: c.name.clone(),
+        ok: c.ok,
+        required: c.required,
+        detail: c.detail.clone(),
+        fault: c.fault.map_or(0, |fault| fault as u32),
+    }
 }
 
 /// Probe check from the wire.
 pub fn from_probe_check(c: pb::ProbeCheck) -> FsResult<ProbeCheck> {
-    Ok(ProbeCheck { name: text(c.name)?, ok: c.ok, required: c.required, detail: text(c.detail)? })
+    let fault = (c.fault != 0).then(|| StoreFault::from_code(c.fault));
+    Ok(ProbeCheck { name: text(c.name)?, ok: c.ok, required: c.required, detail: text(c.detail)?, fault })
 }
 
 /// Store record to the wire. Versions that would ignore its coding cannot decode it.

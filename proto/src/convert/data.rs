@@ -251,8 +251,8 @@ pub fn inline_bytes(pieces: &[Piece]) -> usize {
 /// Append to the wire.
 pub fn append(a: &Append) -> pb::Append {
     let (pieces, mtime) = (a.pieces.iter().map(piece).collect(), a.mtime.map(|t| t.0));
-    let &Append { len, answered, trunc_seq, kill_priv, .. } = a;
-    pb::Append { ino: a.ino.0, pieces, len, answered, mtime, trunc_seq, kill_priv }
+    let &Append { len, acknowledged, trunc_seq, kill_priv, .. } = a;
+    pb::Append { ino: a.ino.0, pieces, len, acknowledged, mtime, trunc_seq, kill_priv }
 }
 
 /// Append from the wire.
@@ -262,8 +262,8 @@ pub fn from_append(a: pb::Append) -> FsResult<Append> {
         return Err(FsError::Invalid);
     }
     let (len, mtime) = (from_size(a.len)?, a.mtime.map(Time));
-    let pb::Append { answered, trunc_seq, kill_priv, .. } = a;
-    Ok(Append { ino: Ino(a.ino), pieces, len, answered, mtime, trunc_seq, kill_priv })
+    let pb::Append { acknowledged, trunc_seq, kill_priv, .. } = a;
+    Ok(Append { ino: Ino(a.ino), pieces, len, acknowledged, mtime, trunc_seq, kill_priv })
 }
 
 /// Copy to the wire.

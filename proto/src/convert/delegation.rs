@@ -1,4 +1,4 @@
-//! How a delegation is asked for and given.
+//! How a delegation is requested and granted.
 
 use super::{
     common::list,
@@ -10,56 +10,56 @@ use fusefs_types::{
     ops::{Delegate, DelegateEmpty, Delegated},
 };
 
-/// Question for a directory to the wire.
+/// Request for a directory to the wire.
 pub fn delegate(x: &Delegate) -> pb::Delegate {
     pb::Delegate { dir: x.dir.0, known: x.known }
 }
 
-/// Question for a directory from the wire.
+/// Request for a directory from the wire.
 pub fn from_delegate(x: pb::Delegate) -> Delegate {
     Delegate { dir: Ino(x.dir), known: x.known }
 }
 
-/// Answer to it to the wire.
+/// Encodes the reply to a request for a directory.
 pub fn delegated(x: &Delegated) -> pb::Delegated {
     pb::Delegated {
         attr: Some(attr(&x.attr)),
         depth: u32::from(x.depth),
         delegation: x.delegation,
-        mark: x.mark,
+        watermark: x.watermark,
         level: x.level,
         numbers: numbers(&x.numbers),
     }
 }
 
-/// Answer to it from the wire.
+/// Decodes the reply to a request for a directory.
 pub fn from_delegated(x: pb::Delegated) -> FsResult<Delegated> {
     Ok(Delegated {
         attr: need_attr(x.attr)?,
         depth: u8::try_from(x.depth).map_err(|_| FsError::Invalid)?,
         delegation: x.delegation,
-        mark: x.mark,
+        watermark: x.watermark,
         level: x.level,
         numbers: from_numbers(x.numbers)?,
     })
 }
 
-/// Question for empty directories to the wire.
+/// Request for empty directories to the wire.
 pub fn delegate_empty(x: &DelegateEmpty) -> pb::DelegateEmpty {
     pb::DelegateEmpty { dirs: x.dirs.iter().map(|dir| dir.0).collect(), known: x.known }
 }
 
-/// Question for empty directories from the wire.
+/// Request for empty directories from the wire.
 pub fn from_delegate_empty(x: pb::DelegateEmpty) -> FsResult<DelegateEmpty> {
     Ok(DelegateEmpty { dirs: list(x.dirs, limits::DELEGATE_EMPTY_MAX, |dir| Ok(Ino(dir)))?, known: x.known })
 }
 
-/// Answer to it to the wire.
+/// Encodes the reply to a request for empty directories.
 pub fn delegated_empty(all: &[Delegated]) -> pb::DelegatedEmpty {
     pb::DelegatedEmpty { dirs: all.iter().map(delegated).collect() }
 }
 
-/// Answer to it from the wire.
+/// Decodes the reply to a request for empty directories.
 pub fn from_delegated_empty(x: pb::DelegatedEmpty) -> FsResult<Vec<Delegated>> {
     list(x.dirs, limits::DELEGATE_EMPTY_MAX, from_delegated)
 }

@@ -4,7 +4,7 @@ use super::common::{self, list, need};
 use crate::metanode::v1::{self as pb, point_step::Step};
 use fusefs_types::{
     FamilyId, FsError, FsResult, Hlc, Ino, ObjectId, PartitionId, VolumeId,
-    backup::{ChainId, ImageOrder, ImageStore, ObjectLife, PartitionImage, PointStep, Rebirth, ReplicaSeed},
+    backup::{ChainId, ImageRequest, ImageStore, ObjectLife, PartitionImage, PointStep, Rebirth, ReplicaSeed},
     limits,
 };
 
@@ -66,12 +66,12 @@ pub fn point_step(partition: PartitionId, step: &PointStep) -> pb::PointStep {
         PointStep::Wake => Step::Wake(pb::Empty {}),
         PointStep::Hold => Step::Hold(pb::Empty {}),
         PointStep::Release(stamp) => Step::Release(stamp.0),
-        PointStep::Upload(order) => Step::Upload(pb::ImageOrder {
-            at: Some(image_store(&order.at)),
-            generation: order.generation,
-            point: order.point,
-            stamp: order.stamp.0,
-            previous: order.previous.as_ref().map(image),
+        PointStep::Upload(request) => Step::Upload(pb::ImageRequest {
+            at: Some(image_store(&request.at)),
+            generation: request.generation,
+            point: request.point,
+            stamp: request.stamp.0,
+            previous: request.previous.as_ref().map(image),
         }),
     };
     pb::PointStep { partition: partition.0, step: Some(step) }
@@ -83,12 +83,12 @@ pub fn from_point_step(step: Option<Step>) -> FsResult<PointStep> {
         Step::Wake(_) => PointStep::Wake,
         Step::Hold(_) => PointStep::Hold,
         Step::Release(stamp) => PointStep::Release(Hlc(stamp)),
-        Step::Upload(order) => PointStep::Upload(Box::new(ImageOrder {
-            at: from_image_store(need(order.at)?)?,
-            generation: order.generation,
-            point: order.point,
-            stamp: Hlc(order.stamp),
-            previous: order.previous.map(from_image),
+        Step::Upload(request) => PointStep::Upload(Box::new(ImageRequest {
+            at: from_image_store(need(request.at)?)?,
+            generation: request.generation,
+            point: request.point,
+            stamp: Hlc(request.stamp),
+            previous: request.previous.map(from_image),
         })),
     })
 }

@@ -4,7 +4,10 @@ use super::common::{self, list, need};
 use crate::metanode::v1 as pb;
 use fusefs_types::{
     FsError, FsResult, Ino, PartitionId, limits,
-    lock::{HeldLock, LOCK_END, LockAsk, LockHolder, LockOp, LockOwner, LockSpace, LockTurn, SetLock, WaitingCall},
+    lock::{
+        HeldLock, LOCK_END, LockAsk, LockHolder, LockOp, LockOwner, LockSpace, LockTurn, MemoryUse, SetLock,
+        WaitingCall,
+    },
     ops::Read,
 };
 
@@ -40,6 +43,11 @@ pub fn set_lock(x: &SetLock) -> pb::SetLock {
         LockOp::Write => pb::LockOp::Write,
         LockOp::Unlock => pb::LockOp::Unlock,
     };
+    let memory = match x.memory {
+        MemoryUse::Unknown => pb::MemoryUse::Unknown,
+        MemoryUse::Joins => pb::MemoryUse::Joins,
+        MemoryUse::Stores => pb::MemoryUse::Stores,
+    };
     pb::SetLock {
         ino: x.ino.0,
         owner: Some(owner(x.owner)),
@@ -48,6 +56,7 @@ pub fn set_lock(x: &SetLock) -> pb::SetLock {
         op: op.into(),
         pid: x.pid,
         wait: x.wait,
+        memory: memory.into(),
     }
 }
 
@@ -59,8 +68,14 @@ pub fn from_set_lock(x: pb::SetLock) -> FsResult<SetLock> {
         Ok(pb::LockOp::Unlock) => LockOp::Unlock,
         Err(_) => return Err(FsError::Invalid),
     };
+    let memory = match pb::MemoryUse::try_from(x.memory) {
+        Ok(pb::MemoryUse::Unknown) => MemoryUse::Unknown,
+        Ok(pb::MemoryUse::Joins) => MemoryUse::Joins,
+        Ok(pb::MemoryUse::Stores) => MemoryUse::Stores,
+        Err(_) => return Err(FsError::Invalid),
+    };
     let (start, end) = from_span(x.start, x.end)?;
-    Ok(SetLock { ino: Ino(x.ino), owner: from_owner(x.owner)?, start, end, op, pid: x.pid, wait: x.wait })
+    Ok(SetLock { ino: Ino(x.ino), owner: from_owner(x.owner)?, start, end, op, pid: x.pid, wait: x.wait, memory })
 }
 
 /// Held lock to the wire.
@@ -82,7 +97,7 @@ pub fn from_held(l: pb::HeldLock) -> FsResult<HeldLock> {
     Ok(HeldLock { session, owner: from_owner(l.owner)?, start, end, write: l.write, pid: l.pid })
 }
 
-/// What the fields `wait`, `ticket` and `leaves` of a question are.
+/// The fields `wait`, `ticket` and `leaves` of a query.
 pub fn ask(ask: LockAsk) -> (bool, Option<u64>, bool) {
     match ask {
         LockAsk::Once | LockAsk::Closes => (false, None, false),
@@ -91,7 +106,7 @@ pub fn ask(ask: LockAsk) -> (bool, Option<u64>, bool) {
     }
 }
 
-/// Question from the wire.
+/// Query from the wire.
 pub fn from_get_lock(g: pb::GetLock) -> FsResult<Read> {
     let (start, end) = from_span(g.start, g.end)?;
     let ask = match (g.wait, g.leaves) {
@@ -106,15 +121,12 @@ pub fn from_get_lock(g: pb::GetLock) -> FsResult<Read> {
 
 /// Turn to the wire.
 pub fn turn(t: &LockTurn) -> pb::LockTurn {
-    pb::LockTurn { ino: t.ino.0, owner: t.owner.map(owner) }
+    pb::LockTurn { ino: t.ino.0, owner: Some(owner(t.owner)) }
 }
 
-/// Turns from the wire. A metanode of an earlier version names only inodes.
+/// Turns from the wire.
 pub fn from_turns(l: pb::LocksFreed) -> FsResult<Vec<LockTurn>> {
-    if l.turns.is_empty() {
-        return Ok(l.inos.into_iter().map(|ino| LockTurn { ino: Ino(ino), owner: None }).collect());
-    }
-    let turn = |t: pb::LockTurn| Ok::<_, FsError>(LockTurn { ino: Ino(t.ino), owner: Some(from_owner(t.owner)?) });
+    let turn = |t: pb::LockTurn| Ok::<_, FsError>(LockTurn { ino: Ino(t.ino), owner: from_owner(t.owner)? });
     l.turns.into_iter().map(turn).collect()
 }
 
@@ -126,7 +138,7 @@ fn from_holder(who: pb::LockHolder) -> FsResult<LockHolder> {
     Ok((common::session(who.session), from_owner(who.owner)?))
 }
 
-/// Question for calls that wait, to the wire.
+/// Query for calls that wait, to the wire.
 pub fn waits(owners: &[LockHolder]) -> pb::LockWaits {
     pb::LockWaits { owners: owners.iter().map(holder).collect() }
 }

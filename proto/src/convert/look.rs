@@ -1,4 +1,4 @@
-//! What people ask of a directory tree, a file and a session.
+//! Users' queries about a directory tree, a file and a session.
 
 use super::common::{self, from_inos, inos, need};
 use crate::metanode::v1 as pb;
@@ -6,31 +6,31 @@ use fusefs_types::{
     FsError, FsResult, Ino, PartitionId, SessionId,
     cluster::SessionLoad,
     limits,
-    tree::{LinkedFile, TreePage, TreeQuestion, TreeSum},
+    tree::{LinkedFile, TreePage, TreeQuery, TreeSum},
 };
 
-/// Question about a tree to the wire.
-pub fn count_tree(partition: PartitionId, q: &TreeQuestion) -> pb::CountTree {
+/// Query about a tree to the wire.
+pub fn count_tree(partition: PartitionId, q: &TreeQuery) -> pb::CountTree {
     let tree = pb::Tree { dirs: inos(&q.dirs), from: q.from, files: inos(&q.files) };
     pb::CountTree { partition: partition.0, tree: Some(tree) }
 }
 
-/// Question about a tree from the wire.
-pub fn from_count_tree(c: pb::CountTree) -> FsResult<(PartitionId, TreeQuestion)> {
+/// Query about a tree from the wire.
+pub fn from_count_tree(c: pb::CountTree) -> FsResult<(PartitionId, TreeQuery)> {
     let tree = need(c.tree)?;
     if tree.dirs.len().max(tree.files.len()) > limits::TREE_ASKED_MAX {
         return Err(FsError::Invalid);
     }
     let (dirs, files) = (from_inos(tree.dirs), from_inos(tree.files));
-    Ok((PartitionId(c.partition), TreeQuestion { dirs, from: tree.from, files }))
+    Ok((PartitionId(c.partition), TreeQuery { dirs, from: tree.from, files }))
 }
 
-/// Question about an inode to the wire.
+/// Query about an inode to the wire.
 pub fn inode_name(partition: PartitionId, ino: Ino) -> pb::InodeName {
     pb::InodeName { partition: partition.0, ino: ino.0 }
 }
 
-/// Answer about a tree to the wire.
+/// Reply about a tree to the wire.
 pub fn tree(page: &TreePage) -> pb::CountedTree {
     let linked = |file: &LinkedFile| pb::LinkedFile { ino: file.ino.0, bytes: file.bytes, stored: file.stored };
     let TreeSum { files, dirs, bytes, stored } = page.sum;
@@ -45,7 +45,7 @@ pub fn tree(page: &TreePage) -> pb::CountedTree {
     }
 }
 
-/// Answer about a tree from the wire; the message size bounds it.
+/// Reply about a tree from the wire; the message size bounds it.
 pub fn from_tree(t: pb::CountedTree) -> FsResult<TreePage> {
     let left = need(t.left)?;
     let linked = |file: pb::LinkedFile| LinkedFile { ino: Ino(file.ino), bytes: file.bytes, stored: file.stored };

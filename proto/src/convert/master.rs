@@ -1,4 +1,4 @@
-//! Conversions of `fusefs.master.v1`: calls and answers. Their parts are in [`parts`].
+//! Conversions of `fusefs.master.v1`: calls and replies. Their parts are in [`parts`].
 
 mod backup;
 mod eviction;
@@ -30,14 +30,14 @@ use fusefs_types::{
     FsError, FsResult, PartitionId, SessionId, StoreId, Token, VolumeId,
     auth::TOKEN_BYTES_MAX,
     cluster::{
-        CheckDepth, Fault, LeaseGrant, MasterCall, MasterRefusal, MasterReply, Member, StoreRecord, StoreSts,
-        VolumeMap, VolumeSpace,
+        CheckDepth, Fault, LeaseGrant, MasterCall, MasterRefusal, MasterReply, Member, SessionRequest, StoreRecord,
+        StoreSts, VolumeMap, VolumeSpace,
     },
     limits::ACCESS_TOKENS_MAX,
     ops::Envelope,
 };
 
-/// Most items of one list in an answer.
+/// Most items of one list in a reply.
 const LIST_MAX: usize = 1 << 20;
 
 /// A request to the wire; `forwarded` = hops between masters so far.
@@ -87,7 +87,7 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::RemoveNode(node) => Call::RemoveNode(node.clone()),
         MasterCall::ListPartitions(v) => Call::ListPartitions(v.0),
         MasterCall::MoveReplica(p, from, to) => Call::MoveReplica(move_replica(*p, from, to)),
-        MasterCall::HandOver(p, to) => Call::HandOver(pb::HandOver { partition: p.0, to: to.clone() }),
+        MasterCall::TransferLeader(p, t) => Call::TransferLeader(pb::TransferLeader { partition: p.0, to: t.clone() }),
         MasterCall::SetReplicas(v, n) => Call::SetReplicas(pb::SetReplicas { volume: v.clone(), replicas: *n }),
         MasterCall::ListMasters => Call::ListMasters(pb::Empty {}),
         MasterCall::ChangeMasters(a, r) => Call::ChangeMasters(pb::ChangeMasters { add: a.clone(), remove: r.clone() }),
@@ -109,13 +109,13 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::ListBackups => Call::ListBackups(pb::Empty {}),
         MasterCall::SetBackup(v, every, keep) => Call::SetBackup(backup::set_backup(v, *every, *keep)),
         MasterCall::CloneVolume(s) => Call::CloneVolume(volume_spec(s)),
-        MasterCall::Restore(order) => Call::Restore(backup::restore_order(order)),
         MasterCall::PermitDeletion(p) => Call::PermitDeletion(p.0),
         MasterCall::Points(call) => Call::Points(backup::point_call(call)),
         MasterCall::SetEvictAfter(v, s) => Call::SetEvictAfter(pb::SetEvictAfter { volume: v.clone(), seconds: *s }),
         MasterCall::ReportBlockers(all) => Call::ReportBlockers(eviction::blockers(all)),
         MasterCall::Vouch(mount, attach) => Call::Vouch(pb::Vouch { mount: id128(mount.0), attach: *attach }),
         MasterCall::MayReturn(r) => Call::MayReturn(session_request(r)),
+        MasterCall::ConfirmDead(r, watched_ms) => Call::ConfirmDead(confirm_dead(r, *watched_ms)),
         MasterCall::CheckStore(s, depth) => check_store(s, *depth),
     }
 }
@@ -130,6 +130,10 @@ fn close_session(session: SessionId, closed: Token, leftovers: u64) -> pb::Close
 
 fn renew_session(session: SessionId, renewed: Token, faults: &[Fault]) -> pb::RenewSession {
     pb::RenewSession { session: id128(session.0), token: token(renewed), faults: faults.iter().map(fault).collect() }
+}
+
+fn confirm_dead(request: &SessionRequest, watched_ms: u64) -> pb::ConfirmDead {
+    pb::ConfirmDead { request: Some(session_request(request)), watched_ms }
 }
 
 fn attach_session(s: SessionId, p: PartitionId, t: Token) -> pb::AttachSession {
@@ -194,7 +198,7 @@ fn from_call(call: Call) -> FsResult<MasterCall> {
         Call::RemoveNode(node) => MasterCall::RemoveNode(text(node)?),
         Call::ListPartitions(v) => MasterCall::ListPartitions(VolumeId(v)),
         Call::MoveReplica(m) => MasterCall::MoveReplica(PartitionId(m.partition), text(m.from)?, text(m.to)?),
-        Call::HandOver(h) => MasterCall::HandOver(PartitionId(h.partition), text(h.to)?),
+        Call::TransferLeader(h) => MasterCall::TransferLeader(PartitionId(h.partition), text(h.to)?),
         Call::SetReplicas(s) => MasterCall::SetReplicas(text(s.volume)?, s.replicas),
         Call::ListMasters(_) => MasterCall::ListMasters,
         Call::ChangeMasters(c) => MasterCall::ChangeMasters(text(c.add)?, text(c.remove)?),
@@ -216,13 +220,13 @@ fn from_call(call: Call) -> FsResult<MasterCall> {
         Call::ListBackups(_) => MasterCall::ListBackups,
         Call::SetBackup(s) => MasterCall::SetBackup(text(s.volume)?, s.every_s, s.keep_s),
         Call::CloneVolume(s) => MasterCall::CloneVolume(from_volume_spec(s)?),
-        Call::Restore(order) => MasterCall::Restore(backup::from_restore_order(order)?),
         Call::PermitDeletion(p) => MasterCall::PermitDeletion(PartitionId(p)),
         Call::Points(call) => MasterCall::Points(backup::from_point_call(call)?),
         Call::SetEvictAfter(s) => MasterCall::SetEvictAfter(text(s.volume)?, s.seconds),
         Call::ReportBlockers(all) => MasterCall::ReportBlockers(eviction::from_blockers(all)?),
         Call::Vouch(v) => MasterCall::Vouch(mount(v.mount), v.attach),
         Call::MayReturn(r) => MasterCall::MayReturn(from_session_request(r)?),
+        Call::ConfirmDead(c) => MasterCall::ConfirmDead(from_session_request(need(c.request)?)?, c.watched_ms),
         Call::CheckStore(c) => from_check_store(c)?,
     })
 }
@@ -249,7 +253,7 @@ fn from_check_store(c: pb::CheckStore) -> FsResult<MasterCall> {
     Ok(MasterCall::CheckStore(from_store_record(need(c.store)?)?, depth))
 }
 
-/// An answer to the wire.
+/// A reply to the wire.
 pub fn response(result: &Result<MasterReply, MasterRefusal>) -> pb::MasterResponse {
     let reply = match result {
         Ok(reply) => reply_to_wire(reply),
@@ -258,7 +262,7 @@ pub fn response(result: &Result<MasterReply, MasterRefusal>) -> pb::MasterRespon
     pb::MasterResponse { reply: Some(reply), ..Default::default() }
 }
 
-/// An answer from the wire; the outer error is a malformed message.
+/// A reply from the wire; the outer error is a malformed message.
 pub fn from_response(r: pb::MasterResponse) -> FsResult<Result<MasterReply, MasterRefusal>> {
     Ok(match r.reply.ok_or(FsError::UpgradeNeeded)? {
         Reply::Refusal(r) => Err(from_refusal(r)),
@@ -288,6 +292,9 @@ fn reply_to_wire(reply: &MasterReply) -> Reply {
             map_generation: l.map_generation,
             space: l.space.as_ref().map(space),
             secret: l.secret.clone(),
+            wants_token: l.wants_token,
+            upload_tag: l.upload_tag.clone(),
+            wants_store_access: l.wants_store_access,
         }),
         MasterReply::Attached(t) => {
             Reply::Attached(crate::common::v1::Token { attach: t.attach, incarnation: t.incarnation.0 })
@@ -317,6 +324,8 @@ fn reply_to_wire(reply: &MasterReply) -> Reply {
         }
         MasterReply::Permit(p) => Reply::Permit(backup::permit(p)),
         MasterReply::Sources(all) => Reply::Sources(sources::listing(all)),
+        MasterReply::Suspended(all) => Reply::Suspended(eviction::session_ids(all)),
+        MasterReply::Ended(all) => Reply::Ended(eviction::session_ids(all)),
     }
 }
 
@@ -351,6 +360,9 @@ fn from_reply(reply: Reply) -> FsResult<MasterReply> {
             map_generation: l.map_generation,
             space: l.space.map(from_space),
             secret: l.secret,
+            wants_token: l.wants_token,
+            upload_tag: l.upload_tag,
+            wants_store_access: l.wants_store_access,
         }),
         Reply::Attached(t) => MasterReply::Attached(from_token(Some(t))),
         Reply::Sessions(s) => MasterReply::Sessions(list(s.sessions, LIST_MAX, from_session_status)?),
@@ -371,12 +383,19 @@ fn from_reply(reply: Reply) -> FsResult<MasterReply> {
         Reply::Backups(b) => MasterReply::Backups(list(b.volumes, LIST_MAX, backup::from_volume_backups)?),
         Reply::Permit(p) => MasterReply::Permit(backup::from_permit(p)?),
         Reply::Sources(all) => MasterReply::Sources(sources::from_listing(all)?),
+        Reply::Suspended(all) => MasterReply::Suspended(eviction::from_session_ids(all)?),
+        Reply::Ended(all) => MasterReply::Ended(eviction::from_session_ids(all)?),
     })
 }
 
 /// Refusal to the wire.
 pub fn refusal(r: &MasterRefusal) -> pb::MasterRefusal {
-    pb::MasterRefusal { code: code(r.error), message: r.message.clone(), leader: r.leader.clone() }
+    pb::MasterRefusal {
+        code: code(r.error),
+        message: r.message.clone(),
+        leader: r.leader.clone(),
+        cause: super::cause::cause(r.cause),
+    }
 }
 
 /// Refusal from the wire. An absurdly long hint is dropped: an error must not be lost to it.
@@ -385,6 +404,7 @@ pub fn from_refusal(r: pb::MasterRefusal) -> MasterRefusal {
         error: from_code(r.code),
         message: text(r.message).unwrap_or_default(),
         leader: r.leader.filter(|s| s.len() <= 1024),
+        cause: super::cause::from_cause(r.cause),
     }
 }
 

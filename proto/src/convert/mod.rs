@@ -2,7 +2,7 @@
 //! bounds and returns [`fusefs_types::FsError::Invalid`], the POSIX errno of the limit, or
 //! [`fusefs_types::FsError::UpgradeNeeded`] for a oneof member that this binary does not know.
 
-pub mod answered;
+pub mod cause;
 pub mod check;
 pub mod common;
 pub mod data;
@@ -24,3 +24,4 @@ mod reads;
 pub mod stream;
 pub mod trash;
 pub mod txn;
+pub mod write_behind;

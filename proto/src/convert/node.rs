@@ -1,4 +1,4 @@
-//! The master's orders to a metanode.
+//! The master's commands to a metanode.
 
 use super::{
     check,
@@ -61,7 +61,7 @@ fn members_at(at: MembersAt) -> pb::MembersAt {
     pb::MembersAt { term: at.term, index: at.index }
 }
 
-/// An absent one is no place: the first entry of a log is at 0.
+/// An absent one is not a position: the first entry of a log is at 0.
 fn from_members_at(at: Option<pb::MembersAt>) -> FsResult<MembersAt> {
     need(at).map(|at| MembersAt { term: at.term, index: at.index })
 }
@@ -108,7 +108,7 @@ fn from_group_members(m: pb::GroupMembers) -> FsResult<GroupMembers> {
     })
 }
 
-/// Order to the wire.
+/// Command to the wire.
 pub fn node_call(c: &NodeCall) -> pb::NodeCall {
     use pb::node_call::Call as C;
     let call = match c {
@@ -121,12 +121,12 @@ pub fn node_call(c: &NodeCall) -> pb::NodeCall {
         NodeCall::ListObjects(p, after, limit) => C::ListObjects(list_objects(*p, after.as_ref(), *limit, false)),
         NodeCall::LivingObjects(p, after, limit) => C::ListObjects(list_objects(*p, after.as_ref(), *limit, true)),
         NodeCall::Fsck(p) => C::Fsck(pb::GroupName { partition: p.0 }),
-        NodeCall::Check(p, question) => C::Check(check::question(*p, question)),
+        NodeCall::Check(p, query) => C::Check(check::query(*p, query)),
         NodeCall::Digest(p) => C::Digest(pb::GroupName { partition: p.0 }),
         NodeCall::JoinReplica(s) => C::JoinReplica(replica_spec(s)),
         NodeCall::Members(p) => C::Members(pb::GroupName { partition: p.0 }),
         NodeCall::ChangeMembers(p, at, change) => C::ChangeMembers(change_members(*p, *at, change)),
-        NodeCall::HandOver(p, r) => C::HandOver(pb::HandOver { partition: p.0, replica: r.0 }),
+        NodeCall::TransferLeader(p, r) => C::TransferLeader(pb::TransferLeader { partition: p.0, replica: r.0 }),
         NodeCall::RecoverReplica(p, old, new, end) => C::RecoverReplica(pb::RecoverReplica {
             partition: p.0,
             replica: old.0,
@@ -137,8 +137,8 @@ pub fn node_call(c: &NodeCall) -> pb::NodeCall {
         NodeCall::RestartReplica(p, r) => {
             C::RestartReplica(pb::ReplicaName { partition: p.0, replica: r.0, node: None })
         }
-        NodeCall::CountTree(p, question) => C::CountTree(look::count_tree(*p, question)),
-        NodeCall::Holders(p, ino) => C::Holders(look::inode_name(*p, *ino)),
+        NodeCall::CountTree(p, query) => C::CountTree(look::count_tree(*p, query)),
+        NodeCall::Openers(p, ino) => C::Openers(look::inode_name(*p, *ino)),
         NodeCall::Loads => C::Loads(pb::Empty {}),
         NodeCall::Point(p, step) => C::Point(image::point_step(*p, step)),
         NodeCall::SeedReplica(s, seed) => C::SeedReplica(image::seed(replica_spec(s), seed)),
@@ -150,7 +150,7 @@ pub fn node_call(c: &NodeCall) -> pb::NodeCall {
     pb::NodeCall { call: Some(call) }
 }
 
-/// Order from the wire.
+/// Command from the wire.
 pub fn from_node_call(c: Option<pb::NodeCall>) -> FsResult<NodeCall> {
     use pb::node_call::Call as C;
     Ok(match c.and_then(|c| c.call).ok_or(FsError::UpgradeNeeded)? {
@@ -166,24 +166,24 @@ pub fn from_node_call(c: Option<pb::NodeCall>) -> FsResult<NodeCall> {
         }
         C::Fsck(g) => NodeCall::Fsck(PartitionId(g.partition)),
         C::Check(c) => {
-            let (partition, question) = check::from_question(c)?;
-            NodeCall::Check(partition, question)
+            let (partition, query) = check::from_query(c)?;
+            NodeCall::Check(partition, query)
         }
         C::Digest(g) => NodeCall::Digest(PartitionId(g.partition)),
         C::JoinReplica(s) => NodeCall::JoinReplica(from_replica_spec(s)?),
         C::Members(g) => NodeCall::Members(PartitionId(g.partition)),
         C::ChangeMembers(c) => from_change_members(c)?,
-        C::HandOver(h) => NodeCall::HandOver(PartitionId(h.partition), ReplicaId(h.replica)),
+        C::TransferLeader(h) => NodeCall::TransferLeader(PartitionId(h.partition), ReplicaId(h.replica)),
         C::RecoverReplica(r) => {
             let end = LogEnd { term: r.log_term, index: r.log_index };
             NodeCall::RecoverReplica(PartitionId(r.partition), ReplicaId(r.replica), ReplicaId(r.new_replica), end)
         }
         C::RestartReplica(r) => NodeCall::RestartReplica(PartitionId(r.partition), ReplicaId(r.replica)),
         C::CountTree(c) => {
-            let (partition, question) = look::from_count_tree(c)?;
-            NodeCall::CountTree(partition, question)
+            let (partition, query) = look::from_count_tree(c)?;
+            NodeCall::CountTree(partition, query)
         }
-        C::Holders(i) => NodeCall::Holders(PartitionId(i.partition), Ino(i.ino)),
+        C::Openers(i) => NodeCall::Openers(PartitionId(i.partition), Ino(i.ino)),
         C::Loads(_) => NodeCall::Loads,
         C::Point(p) => NodeCall::Point(PartitionId(p.partition), image::from_point_step(p.step)?),
         C::SeedReplica(s) => {
@@ -199,14 +199,16 @@ pub fn from_node_call(c: Option<pb::NodeCall>) -> FsResult<NodeCall> {
     })
 }
 
-/// Answer to the wire.
+/// Reply to the wire.
 pub fn node_reply(r: &NodeReply) -> pb::NodeReply {
     use pb::node_reply::Reply as R;
     let reply = match r {
         NodeReply::Ok => R::Ok(pb::Empty {}),
         NodeReply::Objects(o) => R::Objects(pb::Objects { objects: o.iter().map(common::object_id).collect() }),
-        NodeReply::Problems(p) => R::Problems(pb::Problems { problems: p.clone() }),
-        NodeReply::Checked(answer) => R::Checked(check::answer(answer)),
+        NodeReply::Problems(p, why) => {
+            R::Problems(pb::Problems { problems: p.clone(), cause: super::cause::cause(*why) })
+        }
+        NodeReply::Checked(response) => R::Checked(check::reply(response)),
         NodeReply::Digest(applied, digest) => R::Digest(pb::DigestReply { applied: *applied, digest: *digest }),
         NodeReply::Members(m) => R::Members(group_members(m)),
         NodeReply::Tree(page) => R::Tree(look::tree(page)),
@@ -220,14 +222,17 @@ pub fn node_reply(r: &NodeReply) -> pb::NodeReply {
     pb::NodeReply { reply: Some(reply) }
 }
 
-/// Answer from the wire.
+/// Reply from the wire.
 pub fn from_node_reply(r: pb::NodeReply) -> FsResult<NodeReply> {
     use pb::node_reply::Reply as R;
     Ok(match r.reply.ok_or(FsError::UpgradeNeeded)? {
         R::Ok(_) => NodeReply::Ok,
         R::Objects(o) => NodeReply::Objects(o.objects.into_iter().map(common::from_object_id).collect()),
-        R::Problems(p) => NodeReply::Problems(p.problems.into_iter().map(common::text).collect::<FsResult<_>>()?),
-        R::Checked(a) => NodeReply::Checked(check::from_answer(a)?),
+        R::Problems(p) => NodeReply::Problems(
+            p.problems.into_iter().map(common::text).collect::<FsResult<_>>()?,
+            super::cause::from_cause(p.cause),
+        ),
+        R::Checked(a) => NodeReply::Checked(check::from_reply(a)?),
         R::Digest(d) => NodeReply::Digest(d.applied, d.digest),
         R::Members(m) => NodeReply::Members(from_group_members(m)?),
         R::Tree(page) => NodeReply::Tree(look::from_tree(page)?),
@@ -240,17 +245,17 @@ pub fn from_node_reply(r: pb::NodeReply) -> FsResult<NodeReply> {
     })
 }
 
-/// Order RPC to the wire.
+/// Command RPC to the wire.
 pub fn node_request(e: &Envelope, c: &NodeCall) -> pb::NodeRequest {
     pb::NodeRequest { envelope: Some(common::envelope(e)), call: Some(node_call(c)) }
 }
 
-/// Order RPC from the wire.
+/// Command RPC from the wire.
 pub fn from_node_request(r: pb::NodeRequest) -> FsResult<(Envelope, NodeCall)> {
     Ok((common::from_envelope(r.envelope)?, from_node_call(r.call)?))
 }
 
-/// Answer of an order RPC to the wire.
+/// Reply of a command RPC to the wire.
 pub fn node_response(r: &Reply<NodeReply>) -> pb::NodeResponse {
     use pb::node_response::Result as R;
     let result = match &r.result {
@@ -260,7 +265,7 @@ pub fn node_response(r: &Reply<NodeReply>) -> pb::NodeResponse {
     pb::NodeResponse { head: Some(ops::head(r.head)), result: Some(result) }
 }
 
-/// Answer of an order RPC from the wire.
+/// Reply of a command RPC from the wire.
 pub fn from_node_response(r: pb::NodeResponse) -> FsResult<Reply<NodeReply>> {
     use pb::node_response::Result as R;
     let result = match need(r.result)? {

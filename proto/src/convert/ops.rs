@@ -1,4 +1,4 @@
-//! Mutations, questions and their replies.
+//! Mutations, queries and their replies.
 
 pub use super::reads::{from_child, from_read, from_read_reply, read, read_reply};
 use super::{
@@ -15,13 +15,13 @@ use fusefs_types::{
     },
 };
 
-/// Fields of a response: head, answer, refusal.
+/// Fields of a response: head, reply, refusal.
 type ResponseParts<T> = (Option<crate::common::v1::ReplyHead>, Result<T, crate::common::v1::Refusal>);
 
 /// Reply head to the wire.
 pub fn head(h: ReplyHead) -> crate::common::v1::ReplyHead {
-    let ReplyHead { hlc, map_generation, lease_ms, level } = h;
-    crate::common::v1::ReplyHead { hlc: hlc.0, map_generation, lease_ms, level }
+    let ReplyHead { hlc, map_generation, lease_ms, level, time_ns } = h;
+    crate::common::v1::ReplyHead { hlc: hlc.0, map_generation, lease_ms, level, time_ns }
 }
 
 /// Reply head from the wire.
@@ -31,6 +31,7 @@ pub fn from_head(h: Option<crate::common::v1::ReplyHead>) -> ReplyHead {
         map_generation: h.map_generation,
         lease_ms: h.lease_ms,
         level: h.level,
+        time_ns: h.time_ns,
     })
 }
 
@@ -254,7 +255,7 @@ pub fn write(w: &Write) -> pb::WriteOp {
         Write::Reserve(x) => Op::Reserve(data::reserve(x)),
         Write::Supersede(x) => Op::Supersede(external::supersede(x)),
         Write::QueueCopy(x) => Op::QueueCopy(pb::Inos { inos: super::common::inos(&x.inos) }),
-        Write::Recall(x) => Op::Recall(trash::recall(x)),
+        Write::Untrash(x) => Op::Untrash(trash::untrash(x)),
         Write::SetAtimes(x) => Op::SetAtimes(set_atimes(x)),
         Write::Delegate(x) => Op::Delegate(delegation::delegate(x)),
         Write::DelegateEmpty(x) => Op::DelegateEmpty(delegation::delegate_empty(x)),
@@ -287,14 +288,14 @@ pub fn from_write(w: Option<pb::WriteOp>) -> FsResult<Write> {
         Op::Reserve(x) => Write::Reserve(data::from_reserve(x)?),
         Op::Supersede(x) => Write::Supersede(external::from_supersede(x)?),
         Op::QueueCopy(x) => Write::QueueCopy(QueueCopy { inos: external::from_files(x.inos)? }),
-        Op::Recall(x) => Write::Recall(trash::from_recall(x)?),
+        Op::Untrash(x) => Write::Untrash(trash::from_untrash(x)?),
         Op::SetAtimes(x) => Write::SetAtimes(from_set_atimes(x)?),
         Op::Delegate(x) => Write::Delegate(delegation::from_delegate(x)),
         Op::DelegateEmpty(x) => Write::DelegateEmpty(delegation::from_delegate_empty(x)?),
     })
 }
 
-/// Answer of a mutation to the wire.
+/// Reply of a mutation to the wire.
 pub fn write_reply(r: &WriteReply) -> pb::WriteReply {
     use pb::write_reply::Reply as R;
     let some = |a: &Attr| Some(attr(a));
@@ -326,7 +327,7 @@ pub fn write_reply(r: &WriteReply) -> pb::WriteReply {
     pb::WriteReply { reply: Some(reply), locks_quiet_ms }
 }
 
-/// Answer of a mutation from the wire.
+/// Reply of a mutation from the wire.
 pub fn from_write_reply(r: pb::WriteReply) -> FsResult<WriteReply> {
     use pb::write_reply::Reply as R;
     Ok(match r.reply.ok_or(FsError::UpgradeNeeded)? {
@@ -361,7 +362,7 @@ pub fn from_write_request(r: pb::WriteRequest) -> FsResult<(Envelope, Write)> {
     Ok((common::from_envelope(r.envelope)?, from_write(r.op)?))
 }
 
-/// Answer of a mutation RPC to the wire.
+/// Reply of a mutation RPC to the wire.
 pub fn write_response(r: &Reply<WriteReply>) -> pb::WriteResponse {
     use pb::write_response::Result as R;
     let result = match &r.result {
@@ -371,7 +372,7 @@ pub fn write_response(r: &Reply<WriteReply>) -> pb::WriteResponse {
     pb::WriteResponse { head: Some(head(r.head)), result: Some(result) }
 }
 
-/// Answer of a mutation RPC from the wire.
+/// Reply of a mutation RPC from the wire.
 pub fn from_write_response(r: pb::WriteResponse) -> FsResult<Reply<WriteReply>> {
     use pb::write_response::Result as R;
     let result = match need(r.result)? {
@@ -381,7 +382,7 @@ pub fn from_write_response(r: pb::WriteResponse) -> FsResult<Reply<WriteReply>> 
     from_parts((r.head, result), from_write_reply)
 }
 
-/// Question RPC to the wire. `partition` 0 = the owner of the question's key.
+/// Read RPC to the wire. `partition` 0 = the owner of the query's key.
 pub fn read_request(e: &Envelope, partition: PartitionId, r: &Read) -> pb::ReadRequest {
     pb::ReadRequest {
         envelope: Some(common::envelope(e)),
@@ -391,7 +392,7 @@ pub fn read_request(e: &Envelope, partition: PartitionId, r: &Read) -> pb::ReadR
     }
 }
 
-/// Question RPC from the wire.
+/// Read RPC from the wire.
 pub fn from_read_request(r: pb::ReadRequest) -> FsResult<(Envelope, PartitionId, Read)> {
     Ok((
         common::from_envelope(r.envelope)?,
@@ -400,7 +401,7 @@ pub fn from_read_request(r: pb::ReadRequest) -> FsResult<(Envelope, PartitionId,
     ))
 }
 
-/// Answer of a question RPC to the wire.
+/// Reply of a read RPC to the wire.
 pub fn read_response(r: &Reply<ReadReply>) -> pb::ReadResponse {
     use pb::read_response::Result as R;
     let result = match &r.result {
@@ -411,7 +412,7 @@ pub fn read_response(r: &Reply<ReadReply>) -> pb::ReadResponse {
     pb::ReadResponse { head: Some(head(r.head)), result: Some(result), lease, narrow_lease }
 }
 
-/// Answer of a question RPC from the wire.
+/// Reply of a read RPC from the wire.
 pub fn from_read_response(r: pb::ReadResponse) -> FsResult<Reply<ReadReply>> {
     use pb::read_response::Result as R;
     let result = match need(r.result)? {

@@ -22,7 +22,7 @@ fn from_amount(a: pb::Amount) -> Amount {
 pub fn trees(all: &[TreeQuota]) -> pb::TreeQuotas {
     let tree = |t: &TreeQuota| pb::TreeQuota {
         project: t.project,
-        top: t.top.0,
+        root_dir: t.root_dir.0,
         limit: Some(amount(t.limit)),
         used: Some(amount(t.used)),
         unsorted: t.unsorted,
@@ -34,7 +34,7 @@ pub fn trees(all: &[TreeQuota]) -> pb::TreeQuotas {
 pub fn from_trees(all: pb::TreeQuotas) -> FsResult<Vec<TreeQuota>> {
     list(all.quotas, 2 * limits::QUOTAS_MAX, |t| {
         let (limit, used) = (from_amount(need(t.limit)?), from_amount(need(t.used)?));
-        Ok(TreeQuota { project: t.project, top: Ino(t.top), limit, used, unsorted: t.unsorted })
+        Ok(TreeQuota { project: t.project, root_dir: Ino(t.root_dir), limit, used, unsorted: t.unsorted })
     })
 }
 
@@ -88,8 +88,10 @@ pub fn from_owner_quotas(all: pb::OwnerQuotas) -> FsResult<Vec<OwnerQuota>> {
 pub fn step(s: &QuotaStep) -> pb::QuotaStep {
     use pb::quota_step::Step as S;
     let step = match *s {
-        QuotaStep::Limit { top, limit } => S::Limit(pb::QuotaLimit { top: top.0, limit: limit.map(amount) }),
-        QuotaStep::Top { top, project } => S::Top(pb::QuotaTop { top: top.0, project }),
+        QuotaStep::Limit { root_dir, limit } => {
+            S::Limit(pb::QuotaLimit { root_dir: root_dir.0, limit: limit.map(amount) })
+        }
+        QuotaStep::RootDir { root_dir, project } => S::RootDir(pb::QuotaRoot { root_dir: root_dir.0, project }),
         QuotaStep::Unsort { dir } => S::Unsort(dir.0),
         QuotaStep::Owner { owner: of, limit } => {
             S::Owner(pb::OwnerLimit { owner: Some(owner(of)), limit: limit.map(amount) })
@@ -106,8 +108,8 @@ pub fn step(s: &QuotaStep) -> pb::QuotaStep {
 pub fn from_step(s: pb::QuotaStep) -> FsResult<QuotaStep> {
     use pb::quota_step::Step as S;
     Ok(match s.step.ok_or(FsError::UpgradeNeeded)? {
-        S::Limit(l) => QuotaStep::Limit { top: Ino(l.top), limit: l.limit.map(from_amount) },
-        S::Top(t) => QuotaStep::Top { top: Ino(t.top), project: t.project },
+        S::Limit(l) => QuotaStep::Limit { root_dir: Ino(l.root_dir), limit: l.limit.map(from_amount) },
+        S::RootDir(t) => QuotaStep::RootDir { root_dir: Ino(t.root_dir), project: t.project },
         S::Unsort(dir) => QuotaStep::Unsort { dir: Ino(dir) },
         S::Owner(l) => QuotaStep::Owner { owner: from_owner(need(l.owner)?)?, limit: l.limit.map(from_amount) },
         S::Sort(s) => QuotaStep::Sort { sorted: s.sorted.map(|at| (from_place(at), Hlc(s.since))) },

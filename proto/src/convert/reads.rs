@@ -7,17 +7,20 @@ use super::{
 };
 use crate::metanode::v1 as pb;
 use fusefs_types::{
-    FsError, FsResult, Hlc, Ino, limits,
+    FsError, FsResult, Hlc, Ino, Name, limits,
     lock::LockAsk,
     ops::{DirEntry, Read, ReadReply},
 };
 
-/// Question to the wire.
+/// Query to the wire.
 pub fn read(r: &Read) -> pb::ReadOp {
     use pb::read_op::Op;
     let op = match r {
         Read::Lookup { parent, name, lease } => {
             Op::Lookup(pb::Lookup { parent: parent.0, name: name.bytes().clone(), lease: *lease })
+        }
+        Read::LeaseEntries { ino, entries } => {
+            Op::LeaseEntries(pb::LeaseEntries { ino: ino.0, entries: entries.iter().map(leased_entry).collect() })
         }
         Read::GetAttr { ino } => Op::GetAttr(pb::GetAttr { ino: ino.0, also: Vec::new() }),
         Read::GetAttrs { ino, also } => Op::GetAttr(pb::GetAttr { ino: ino.0, also: common::inos(also) }),
@@ -58,11 +61,15 @@ pub fn read(r: &Read) -> pb::ReadOp {
     pb::ReadOp { op: Some(op) }
 }
 
-/// Question from the wire; a readdir limit above the largest is lowered to it.
+/// Query from the wire; a readdir limit above the largest is lowered to it.
 pub fn from_read(r: Option<pb::ReadOp>) -> FsResult<Read> {
     use pb::read_op::Op;
     Ok(match r.and_then(|r| r.op).ok_or(FsError::UpgradeNeeded)? {
         Op::Lookup(l) => Read::Lookup { parent: Ino(l.parent), name: from_name(l.name)?, lease: l.lease },
+        Op::LeaseEntries(l) => Read::LeaseEntries {
+            ino: Ino(l.ino),
+            entries: list(l.entries, limits::LEASED_ENTRIES_PER_MOUNT, from_leased_entry)?,
+        },
         Op::GetAttr(g) if g.also.is_empty() => Read::GetAttr { ino: Ino(g.ino) },
         Op::GetAttr(g) => {
             Read::GetAttrs { ino: Ino(g.ino), also: list(g.also, limits::GETATTR_ALSO_MAX, |ino| Ok(Ino(ino)))? }
@@ -94,6 +101,14 @@ pub fn from_read(r: Option<pb::ReadOp>) -> FsResult<Read> {
     })
 }
 
+fn leased_entry((parent, name, ino): &(Ino, Name, Ino)) -> pb::LeasedEntry {
+    pb::LeasedEntry { parent: parent.0, name: name.bytes().clone(), ino: ino.0 }
+}
+
+fn from_leased_entry(e: pb::LeasedEntry) -> FsResult<(Ino, Name, Ino)> {
+    Ok((Ino(e.parent), from_name(e.name)?, Ino(e.ino)))
+}
+
 fn dir_entry(e: &DirEntry) -> pb::DirEntry {
     pb::DirEntry {
         name: e.name.bytes().clone(),
@@ -114,7 +129,7 @@ fn from_dir_entry(e: pb::DirEntry) -> FsResult<DirEntry> {
     })
 }
 
-/// Answer of a question to the wire.
+/// Reply of a query to the wire.
 pub fn read_reply(r: &ReadReply) -> pb::ReadReply {
     use pb::read_reply::Reply as R;
     let reply = match r {
@@ -124,6 +139,9 @@ pub fn read_reply(r: &ReadReply) -> pb::ReadReply {
             parent: Some(attr(parent)),
             lease_ms: *lease_ms,
         }),
+        ReadReply::EntryLeases { granted, lease_ms } => {
+            R::EntryLeases(pb::EntryLeases { granted: granted.clone(), lease_ms: *lease_ms })
+        }
         ReadReply::Attr(a) => R::Attr(attr(a)),
         ReadReply::Attrs { attr: a, others } => {
             R::Attrs(pb::Attrs { attr: Some(attr(a)), others: others.iter().map(attr).collect() })
@@ -158,7 +176,7 @@ pub fn read_reply(r: &ReadReply) -> pb::ReadReply {
     pb::ReadReply { reply: Some(reply) }
 }
 
-/// Answer of a question from the wire.
+/// Reply of a query from the wire.
 pub fn from_read_reply(r: pb::ReadReply) -> FsResult<ReadReply> {
     use pb::read_reply::Reply as R;
     Ok(match r.reply.ok_or(FsError::UpgradeNeeded)? {
@@ -167,6 +185,10 @@ pub fn from_read_reply(r: pb::ReadReply) -> FsResult<ReadReply> {
             attr: e.attr.map(from_attr).transpose()?,
             parent: need_attr(e.parent)?,
             lease_ms: e.lease_ms,
+        },
+        R::EntryLeases(l) => ReadReply::EntryLeases {
+            granted: list(l.granted, limits::LEASED_ENTRIES_PER_MOUNT, Ok)?,
+            lease_ms: l.lease_ms,
         },
         R::Attr(a) => ReadReply::Attr(from_attr(a)?),
         R::Attrs(a) => {

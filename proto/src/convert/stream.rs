@@ -4,7 +4,7 @@ use super::{common, lock};
 use crate::metanode::v1 as pb;
 use fusefs_types::{
     FsError, FsResult, PartitionId,
-    stream::{CallBack, ClientBody, ClientEvent, ServerBody, ServerEvent},
+    stream::{ClientBody, ClientEvent, Recall, ServerBody, ServerEvent},
 };
 
 /// Server event to the wire.
@@ -12,21 +12,23 @@ pub fn server_event(e: &ServerEvent) -> pb::ServerEvent {
     use pb::server_event::Body as B;
     let body = match &e.body {
         ServerBody::Hello => B::Hello(pb::Empty {}),
-        ServerBody::HoldersAsked { group, term, inos } => {
+        ServerBody::HeldInodesQuery { group, term, inos } => {
             let inos = common::inos(inos);
-            B::HoldersAsked(pb::HoldersAsked { group: group.0, term: *term, inos, ..Default::default() })
+            B::HeldInodesQuery(pb::HeldInodesQuery { group: group.0, term: *term, inos, ..Default::default() })
         }
-        // A client of an earlier version takes it for a question about no inodes, and answers that.
-        ServerBody::OpenFilesAsked { group, term, after } => {
-            B::HoldersAsked(pb::HoldersAsked { group: group.0, term: *term, inos: vec![], all: true, after: *after })
-        }
-        ServerBody::MapChanged { generation } => B::MapChanged(pb::MapChanged { generation: *generation }),
-        ServerBody::LocksFreed { group, turns } => B::LocksFreed(pb::LocksFreed {
+        // A client of an earlier version takes it for a query about no inodes, and replies to that.
+        ServerBody::OpenFilesAsked { group, term, after } => B::HeldInodesQuery(pb::HeldInodesQuery {
             group: group.0,
-            inos: turns.iter().map(|t| t.ino.0).collect(),
-            turns: turns.iter().map(lock::turn).collect(),
+            term: *term,
+            inos: vec![],
+            all: true,
+            after: *after,
         }),
-        ServerBody::CallBack(c) => B::CallBack(pb::CallBack {
+        ServerBody::MapChanged { generation } => B::MapChanged(pb::MapChanged { generation: *generation }),
+        ServerBody::LocksFreed { group, turns } => {
+            B::LocksFreed(pb::LocksFreed { group: group.0, turns: turns.iter().map(lock::turn).collect() })
+        }
+        ServerBody::Recall(c) => B::Recall(pb::Recall {
             group: c.group.0,
             delegation: c.delegation,
             dirs: common::inos(&c.dirs),
@@ -41,15 +43,15 @@ pub fn from_server_event(e: pb::ServerEvent) -> FsResult<ServerEvent> {
     use pb::server_event::Body as B;
     let body = match e.body.ok_or(FsError::UpgradeNeeded)? {
         B::Hello(_) => ServerBody::Hello,
-        B::HoldersAsked(h) if h.all => {
+        B::HeldInodesQuery(h) if h.all => {
             ServerBody::OpenFilesAsked { group: PartitionId(h.group), term: h.term, after: h.after }
         }
-        B::HoldersAsked(h) => {
-            ServerBody::HoldersAsked { group: PartitionId(h.group), term: h.term, inos: common::from_inos(h.inos) }
+        B::HeldInodesQuery(h) => {
+            ServerBody::HeldInodesQuery { group: PartitionId(h.group), term: h.term, inos: common::from_inos(h.inos) }
         }
         B::MapChanged(m) => ServerBody::MapChanged { generation: m.generation },
         B::LocksFreed(l) => ServerBody::LocksFreed { group: PartitionId(l.group), turns: lock::from_turns(l)? },
-        B::CallBack(c) => ServerBody::CallBack(CallBack {
+        B::Recall(c) => ServerBody::Recall(Recall {
             group: PartitionId(c.group),
             delegation: c.delegation,
             dirs: common::from_inos(c.dirs),
@@ -64,7 +66,7 @@ pub fn client_event(e: &ClientEvent) -> pb::ClientEvent {
     use pb::client_event::Body as B;
     let body = match &e.body {
         ClientBody::Nothing => B::Nothing(pb::Empty {}),
-        ClientBody::Holders { group, term, asked, held, order } => B::Holders(pb::HoldersAnswer {
+        ClientBody::HeldInodes { group, term, asked, held, order } => B::HeldInodes(pb::HeldInodesReply {
             group: group.0,
             term: *term,
             asked: common::inos(asked),
@@ -72,7 +74,7 @@ pub fn client_event(e: &ClientEvent) -> pb::ClientEvent {
             order: *order,
             ..Default::default()
         }),
-        ClientBody::OpenFiles { group, term, order, inos, doubt } => B::Holders(pb::HoldersAnswer {
+        ClientBody::OpenFiles { group, term, order, inos, doubt } => B::HeldInodes(pb::HeldInodesReply {
             group: group.0,
             term: *term,
             held: common::inos(inos),
@@ -90,14 +92,14 @@ pub fn from_client_event(e: pb::ClientEvent) -> FsResult<ClientEvent> {
     use pb::client_event::Body as B;
     let body = match e.body.ok_or(FsError::UpgradeNeeded)? {
         B::Nothing(_) => ClientBody::Nothing,
-        B::Holders(h) if h.all => ClientBody::OpenFiles {
+        B::HeldInodes(h) if h.all => ClientBody::OpenFiles {
             group: PartitionId(h.group),
             term: h.term,
             order: h.order,
             inos: common::from_inos(h.held),
             doubt: h.doubt,
         },
-        B::Holders(h) => ClientBody::Holders {
+        B::HeldInodes(h) => ClientBody::HeldInodes {
             group: PartitionId(h.group),
             term: h.term,
             asked: common::from_inos(h.asked),

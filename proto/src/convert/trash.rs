@@ -7,7 +7,7 @@ use super::{
 use crate::metanode::v1 as pb;
 use fusefs_types::{
     FsResult, Hlc, Ino, limits,
-    ops::{Read, ReadReply, Recall},
+    ops::{Read, ReadReply, Untrash},
     trash::{RemovedId, RemovedName},
 };
 
@@ -23,24 +23,24 @@ pub fn from_id(id: Option<pb::RemovedId>) -> FsResult<RemovedId> {
 }
 
 /// Request to the wire.
-pub fn recall(x: &Recall) -> pb::Recall {
+pub fn untrash(x: &Untrash) -> pb::Untrash {
     let to = x.to.as_ref().map(|(dir, name)| pb::Lookup { parent: dir.0, name: name.bytes().clone(), lease: false });
-    pb::Recall { id: Some(id(x.id)), uid: x.uid, to }
+    pb::Untrash { id: Some(id(x.id)), uid: x.uid, to }
 }
 
 /// Request from the wire.
-pub fn from_recall(x: pb::Recall) -> FsResult<Recall> {
+pub fn from_untrash(x: pb::Untrash) -> FsResult<Untrash> {
     let name = |to: pb::Lookup| from_name(to.name).map(|name| (Ino(to.parent), name));
-    Ok(Recall { id: from_id(x.id)?, uid: x.uid, to: x.to.map(name).transpose()? })
+    Ok(Untrash { id: from_id(x.id)?, uid: x.uid, to: x.to.map(name).transpose()? })
 }
 
-/// Question from the wire; a limit above the largest is lowered to it.
+/// Query from the wire; a limit above the largest is lowered to it.
 pub fn from_list_trash(x: pb::ListTrash) -> FsResult<Read> {
     let RemovedId { ino, removed } = from_id(x.from)?;
     Ok(Read::ListTrash { ino, removed, uid: x.uid, limit: x.limit.min(limits::TRASH_NAMES_MAX as u32) })
 }
 
-/// Answer to the wire.
+/// Reply to the wire.
 pub fn names(names: &[RemovedName], next: Option<RemovedId>) -> pb::RemovedNames {
     let name = |n: &RemovedName| pb::RemovedName {
         id: Some(id(n.id)),
@@ -66,7 +66,7 @@ fn from_removed(n: pb::RemovedName) -> FsResult<RemovedName> {
     })
 }
 
-/// Answer from the wire.
+/// Reply from the wire.
 pub fn from_names(x: pb::RemovedNames) -> FsResult<ReadReply> {
     let next = x.next.map(|next| from_id(Some(next))).transpose()?;
     Ok(ReadReply::Trash { names: list(x.names, limits::TRASH_NAMES_MAX, from_removed)?, next })

@@ -1,10 +1,10 @@
 //! Transactions between partitions, internal commands, and the raft-log payload of a partition.
 
 use super::{
-    answered, check,
+    check,
     common::{self, from_inos, inos, need},
     data::{self, from_name},
-    external, make, ops, quota, trash,
+    external, make, ops, quota, trash, write_behind,
 };
 use crate::metanode::v1 as pb;
 use bytes::Bytes;
@@ -90,8 +90,8 @@ pub fn part(p: &TxnPart) -> pb::Part {
         TxnPart::RemoveDirectory { ino } => P::RemoveDirectory(one(ino)),
         TxnPart::Moved { ino, parent } => P::Moved(pb::MovedPart { ino: ino.0, parent: parent.0 }),
         TxnPart::Discard { ino, parent, name, directory } => P::Discard(discard(*ino, *parent, name, *directory)),
-        TxnPart::Recall { id, uid, parent } => {
-            P::Recall(pb::RecallPart { id: Some(trash::id(*id)), uid: *uid, parent: parent.0 })
+        TxnPart::Untrash { id, uid, parent } => {
+            P::Untrash(pb::UntrashPart { id: Some(trash::id(*id)), uid: *uid, parent: parent.0 })
         }
     };
     pb::Part { part: Some(part) }
@@ -149,11 +149,11 @@ pub fn from_part(p: pb::Part) -> FsResult<TxnPart> {
             name: from_name(d.name)?,
             directory: d.directory,
         },
-        P::Recall(r) => TxnPart::Recall { id: trash::from_id(r.id)?, uid: r.uid, parent: Ino(r.parent) },
+        P::Untrash(r) => TxnPart::Untrash { id: trash::from_id(r.id)?, uid: r.uid, parent: Ino(r.parent) },
     })
 }
 
-/// Participant's answer to the wire.
+/// Participant's reply to the wire.
 pub fn part_reply(r: &PartReply) -> pb::PartReply {
     pb::PartReply {
         existing: r.existing.map(|(ino, kind)| pb::Child { ino: ino.0, kind: data::kind(kind) }),
@@ -162,7 +162,7 @@ pub fn part_reply(r: &PartReply) -> pb::PartReply {
     }
 }
 
-/// Participant's answer from the wire.
+/// Participant's reply from the wire.
 pub fn from_part_reply(r: pb::PartReply) -> FsResult<PartReply> {
     Ok(PartReply {
         done: r.done,
@@ -215,7 +215,7 @@ pub fn from_peer_request(r: pb::PeerRequest) -> FsResult<(Envelope, TxnMessage)>
     Ok((common::from_envelope(r.envelope)?, from_txn_message(need(r.message)?)?))
 }
 
-/// Answer of a peer RPC to the wire.
+/// Reply of a peer RPC to the wire.
 pub fn peer_response(r: &Reply<PartReply>) -> pb::PeerResponse {
     use pb::peer_response::Result as R;
     let result = match &r.result {
@@ -225,7 +225,7 @@ pub fn peer_response(r: &Reply<PartReply>) -> pb::PeerResponse {
     pb::PeerResponse { head: Some(ops::head(r.head)), result: Some(result) }
 }
 
-/// Answer of a peer RPC from the wire.
+/// Reply of a peer RPC from the wire.
 pub fn from_peer_response(r: pb::PeerResponse) -> FsResult<Reply<PartReply>> {
     use pb::peer_response::Result as R;
     let result = match need(r.result)? {
@@ -425,7 +425,7 @@ pub fn command(c: &Command) -> pb::Command {
             B::Client(pb::ClientCommand { caller: Some(caller(who)), op: Some(ops::write(write)) })
         }
         Body::Internal(i) => B::Internal(internal(i)),
-        Body::Answered(b) => B::Answered(answered::batch(b)),
+        Body::WriteBehind(b) => B::WriteBehind(write_behind::batch(b)),
     };
     pb::Command { stamp: c.stamp.0, level: c.level, body: Some(body) }
 }
@@ -436,7 +436,7 @@ pub fn from_command(c: pb::Command) -> FsResult<Command> {
     let body = match c.body.ok_or(FsError::UpgradeNeeded)? {
         B::Client(c) => Body::Client(from_caller(c.caller)?, ops::from_write(c.op)?),
         B::Internal(i) => Body::Internal(from_internal(Some(i))?),
-        B::Answered(b) => Body::Answered(answered::from_batch(b)?),
+        B::WriteBehind(b) => Body::WriteBehind(write_behind::from_batch(b)?),
     };
     Ok(Command { stamp: Hlc(c.stamp), level: c.level, body })
 }

@@ -1,21 +1,21 @@
 //! Servers and clients of different versions talk to each other, so the bytes of messages stay what they are. The
-//! golden file has an example of each kind of request, answer and stored command, in which no field is missing.
+//! golden file has an example of each kind of request, reply and stored command, in which no field is missing.
 //!
 //! `UPDATE_DOCS=1 cargo test -p fusefs-proto golden` writes it anew. Look at what has changed: a message may get a
 //! field, and no field may go, or change its number or type.
 
 use crate::make::Make;
 use fusefs_proto::{
-    convert::{answered, common, journaled, master, node, ops, stream, txn},
+    convert::{common, journaled, master, node, ops, stream, txn, write_behind},
     metanode::v1 as pb,
     raft::v1::{Call, Hello, PeerFrame, peer_frame::Body as FrameBody},
 };
 use fusefs_types::{
     FsError, Ino, PartitionId, VolumeId,
-    answered::JournaledAnswer,
     cluster::{MasterCall, MasterRefusal},
     command::{Body, Command},
     ops::{Envelope, Reply},
+    write_behind::JournaledOperation,
 };
 use prost::Message;
 use std::{
@@ -61,7 +61,7 @@ impl Examples {
     }
 }
 
-fn answer<T: Clone>(reply: &T) -> Reply<T> {
+fn reply<T: Clone>(reply: &T) -> Reply<T> {
     Reply { head: Default::default(), result: Ok(reply.clone()) }
 }
 
@@ -69,28 +69,28 @@ fn metanode_examples(all: &mut Examples) {
     let envelope = Envelope::default();
     all.add("envelope", 1, |m, _| m.envelope(), common::envelope);
     all.add("write", Make::WRITES, Make::write, |w| ops::write_request(&envelope, w));
-    all.add("answer to a write", Make::WRITE_REPLIES, Make::write_reply, |r| ops::write_response(&answer(r)));
+    all.add("answer to a write", Make::WRITE_REPLIES, Make::write_reply, |r| ops::write_response(&reply(r)));
     all.add("read", Make::READS, Make::read, |r| ops::read_request(&envelope, PartitionId(1), r));
-    all.add("answer to a read", Make::READ_REPLIES, Make::read_reply, |r| ops::read_response(&answer(r)));
+    all.add("answer to a read", Make::READ_REPLIES, Make::read_reply, |r| ops::read_response(&reply(r)));
     // The first of these is a refusal.
     all.add("answer with its head", 1, |m, _| m.reply(|m| m.write_reply(3)), ops::write_response);
     all.add("part", Make::PARTS, Make::txn_message, |m| txn::peer_request(&envelope, m));
-    all.add("answer to a part", 1, |m, _| m.part_reply(), |r| txn::peer_response(&answer(r)));
+    all.add("answer to a part", 1, |m, _| m.part_reply(), |r| txn::peer_response(&reply(r)));
     all.add("order", Make::NODE_CALLS, Make::node_call, |c| node::node_request(&envelope, c));
-    all.add("answer to an order", Make::NODE_REPLIES, Make::node_reply, |r| node::node_response(&answer(r)));
+    all.add("answer to an order", Make::NODE_REPLIES, Make::node_reply, |r| node::node_response(&reply(r)));
     all.add("server event", Make::SERVER_EVENTS, Make::server_event, stream::server_event);
     all.add("client event", Make::CLIENT_EVENTS, Make::client_event, stream::client_event);
     all.add("internal command", Make::INTERNALS, Make::internal, txn::internal);
     let command =
         |m: &mut Make, _| Command { stamp: m.hlc(), level: m.u32(), body: Body::Client(m.caller(), m.write(1)) };
     all.add("command", 1, command, txn::command);
-    let batch = |m: &mut Make, _| Command { stamp: m.hlc(), level: m.u32(), body: Body::Answered(m.batch()) };
+    let batch = |m: &mut Make, _| Command { stamp: m.hlc(), level: m.u32(), body: Body::WriteBehind(m.batch()) };
     all.add("command with answered operations", 1, batch, txn::command);
     let opened = [Ino(2)];
-    all.add("batch", 1, |m, _| m.batch(), |b| answered::request(&envelope, PartitionId(1), b, &opened));
-    all.add("answer to a batch", 1, |m, _| m.batch_answer(), |a| answered::response(&answer(a)));
-    let record = |a: &JournaledAnswer| pb::JournaledAnswer::decode(&journaled::encode(a)[..]).unwrap();
-    all.add("answer in a journal", 1, |m, _| m.journaled_answer(), record);
+    all.add("batch", 1, |m, _| m.batch(), |b| write_behind::request(&envelope, PartitionId(1), b, &opened));
+    all.add("answer to a batch", 1, |m, _| m.write_behind_reply(), |a| write_behind::response(&reply(a)));
+    let record = |a: &JournaledOperation| pb::JournaledOperation::decode(&journaled::encode(a)[..]).unwrap();
+    all.add("answer in a journal", 1, |m, _| m.journaled_operation(), record);
 }
 
 fn master_examples(all: &mut Examples) {
@@ -101,6 +101,7 @@ fn master_examples(all: &mut Examples) {
         error: FsError::NotLeader,
         message: "ask the leader".into(),
         leader: Some("a:1".into()),
+        cause: None,
     };
     all.add("refused call", 1, refusal, |r| master::response(&Err(r.clone())));
     all.add("watch", 1, |_, _| VolumeId(1), |v| master::watch_request(&envelope, *v));

@@ -4,16 +4,16 @@ mod golden;
 mod make;
 
 use fusefs_proto::{
-    convert::{answered, common, journaled, node, ops, stream, txn},
+    convert::{common, journaled, node, ops, stream, txn, write_behind},
     metanode::v1 as pb,
 };
 use fusefs_types::{
     Extent, FileKind, FsError, Hlc, Ino, Name, Source,
-    answered::{AnsweredBatch, AnsweredBody, AnsweredOp},
     command::{Body, Command},
     limits,
     ops::{Commit, CommitFile, Create, NewNode, Piece, Reply, SetOnCommit, SetXattr, Write, XattrMode},
     txn::Internal,
+    write_behind::{WriteBehindBatch, WriteBehindBody, WriteBehindOp},
 };
 use make::Make;
 use proptest::prelude::*;
@@ -100,16 +100,16 @@ proptest! {
     }
 
     #[test]
-    fn answered_operations_round_trip(seed: u64) {
+    fn write_behind_operations_round_trip(seed: u64) {
         let mut m = Make::new(seed);
         let (envelope, partition, batch, opened) = (m.envelope(), m.partition(), m.batch(), m.inos());
-        let back = answered::from_request(wire(&answered::request(&envelope, partition, &batch, &opened)));
+        let back = write_behind::from_request(wire(&write_behind::request(&envelope, partition, &batch, &opened)));
         prop_assert_eq!(back, Ok((envelope, partition, batch.clone(), opened)));
-        let command = Command { stamp: m.hlc(), level: m.u32(), body: Body::Answered(batch) };
+        let command = Command { stamp: m.hlc(), level: m.u32(), body: Body::WriteBehind(batch) };
         prop_assert_eq!(txn::decode_command(txn::encode_command(&command)), Ok(command));
-        let reply = m.reply(Make::batch_answer);
-        prop_assert_eq!(answered::from_response(wire(&answered::response(&reply))), Ok(reply));
-        let record = m.journaled_answer();
+        let reply = m.reply(Make::write_behind_reply);
+        prop_assert_eq!(write_behind::from_response(wire(&write_behind::response(&reply))), Ok(reply));
+        let record = m.journaled_operation();
         prop_assert_eq!(journaled::decode(&journaled::encode(&record)), Ok(record));
     }
 
@@ -178,8 +178,8 @@ fn decode_all(bytes: &[u8]) {
     let _ = pb::WriteResponse::decode(bytes).map(ops::from_write_response);
     let _ = pb::ReadRequest::decode(bytes).map(ops::from_read_request);
     let _ = pb::ReadResponse::decode(bytes).map(ops::from_read_response);
-    let _ = pb::AnsweredRequest::decode(bytes).map(answered::from_request);
-    let _ = pb::AnsweredResponse::decode(bytes).map(answered::from_response);
+    let _ = pb::WriteBehindRequest::decode(bytes).map(write_behind::from_request);
+    let _ = pb::WriteBehindResponse::decode(bytes).map(write_behind::from_response);
     let _ = journaled::decode(bytes);
     let _ = pb::PeerRequest::decode(bytes).map(txn::from_peer_request);
     let _ = pb::PeerResponse::decode(bytes).map(txn::from_peer_response);
@@ -270,17 +270,17 @@ fn limits_answer_with_their_errno() {
 #[test]
 fn a_batch_has_no_more_operations_and_pieces_than_a_command_may_bring() {
     let op = |pieces| {
-        let body = AnsweredBody::Write(commit(vec![Piece::Hole { offset: 0, len: 1 }; pieces]));
-        AnsweredOp { told: Hlc(1), makes: Ino(0), print: 0, found: Vec::new(), body }
+        let body = WriteBehindBody::Write(commit(vec![Piece::Hole { offset: 0, len: 1 }; pieces]));
+        WriteBehindOp { told: Hlc(1), makes: Ino(0), print: 0, found: Vec::new(), body }
     };
     let taken = |count, pieces| {
         let (session, token, ops) = (Default::default(), Default::default(), vec![op(pieces); count]);
-        let batch = AnsweredBatch { session, token, delegation: 1, first: 1, ops, ends: false };
-        answered::from_batch(answered::batch(&batch)).map(|back| back == batch)
+        let batch = WriteBehindBatch { session, token, delegation: 1, first: 1, ops, ends: false };
+        write_behind::from_batch(write_behind::batch(&batch)).map(|back| back == batch)
     };
-    let (many, full) = (limits::COMMIT_ITEMS_MAX, limits::ANSWERED_PIECES_MAX / limits::COMMIT_ITEMS_MAX);
-    assert_eq!([taken(limits::ANSWERED_OPS_MAX, 1), taken(full, many)], [Ok(true); 2]);
-    assert_eq!([taken(limits::ANSWERED_OPS_MAX + 1, 1), taken(full + 1, many)], [Err(FsError::Invalid); 2]);
+    let (many, full) = (limits::COMMIT_ITEMS_MAX, limits::WRITE_BEHIND_PIECES_MAX / limits::COMMIT_ITEMS_MAX);
+    assert_eq!([taken(limits::WRITE_BEHIND_OPS_MAX, 1), taken(full, many)], [Ok(true); 2]);
+    assert_eq!([taken(limits::WRITE_BEHIND_OPS_MAX + 1, 1), taken(full + 1, many)], [Err(FsError::Invalid); 2]);
 }
 
 #[test]
@@ -372,7 +372,15 @@ fn calls_to_masters_about_stores_and_sessions_travel_whole() {
             master::from_request(wire(&master::request(&Envelope::default(), &call, 1))).unwrap();
         assert_eq!((back, forwarded), (call, 1));
     }
-    let lease = LeaseGrant { ms: 5, map_generation: 6, space: None, secret: bytes::Bytes::from_static(b"next") };
+    let lease = LeaseGrant {
+        ms: 5,
+        map_generation: 6,
+        space: None,
+        secret: bytes::Bytes::from_static(b"next"),
+        wants_token: true,
+        upload_tag: "http://store true".into(),
+        wants_store_access: true,
+    };
     for reply in [MasterReply::Stores(Vec::new(), StoreId(3)), MasterReply::Lease(lease)] {
         assert_eq!(master::from_response(wire(&master::response(&Ok(reply.clone())))), Ok(Ok(reply)));
     }
@@ -390,7 +398,7 @@ fn calls_to_masters_about_moves_travel_whole() {
         ops::Envelope,
     };
     let partition = PartitionId(3);
-    let delegations = fusefs_types::cluster::DelegationCounts { living: 5, awaited: 6, call_backs: 7, revoked: 8 };
+    let delegations = fusefs_types::cluster::DelegationCounts { living: 5, awaited: 6, recalls: 7, revoked: 8 };
     let report = ReplicaReport {
         partition,
         bytes: 1,
@@ -411,6 +419,7 @@ fn calls_to_masters_about_moves_travel_whole() {
         sessions: Vec::new(),
         orders: 1,
         zone: "a".into(),
+        suspended: 0,
     };
     for call in [
         MasterCall::Heartbeat(beat),
@@ -419,7 +428,7 @@ fn calls_to_masters_about_moves_travel_whole() {
         MasterCall::RemoveNode("a:1".into()),
         MasterCall::ListPartitions(VolumeId(2)),
         MasterCall::MoveReplica(partition, "a:1".into(), "b:1".into()),
-        MasterCall::HandOver(partition, "b:1".into()),
+        MasterCall::TransferLeader(partition, "b:1".into()),
         MasterCall::SetReplicas("home".into(), 5),
         MasterCall::RecoverPartition(partition, "a:1".into()),
         MasterCall::RestartReplica(partition, "a:1".into()),
@@ -522,14 +531,14 @@ fn calls_about_masters_travel_whole_and_each_answer_may_name_them() {
     };
     let reply = MasterReply::Masters(vec![one, MasterMember::default()]);
     let present = ["a:1".to_owned(), "b:1".to_owned()];
-    let answer = wire(&master::naming(master::response(&Ok(reply.clone())), &present));
-    assert_eq!(master::masters_named(&answer), present);
-    assert_eq!(master::from_response(answer), Ok(Ok(reply)));
+    let response = wire(&master::naming(master::response(&Ok(reply.clone())), &present));
+    assert_eq!(master::masters_named(&response), present);
+    assert_eq!(master::from_response(response), Ok(Ok(reply)));
     // Rubbish is no list of masters.
     for named in [vec!["x".repeat(1 << 20)], vec![String::new()], vec!["a:1".into(); 1_000]] {
-        let mut answer = master::response(&Ok(MasterReply::Ok));
-        answer.addresses_of_masters = named;
-        assert_eq!(master::masters_named(&answer), [""; 0]);
+        let mut response = master::response(&Ok(MasterReply::Ok));
+        response.addresses_of_masters = named;
+        assert_eq!(master::masters_named(&response), [""; 0]);
     }
 }
 
@@ -566,6 +575,7 @@ fn long_answers_travel_in_parts() {
         silent_ms: i,
         attached: (1..=1_000).map(PartitionId).collect(),
         ending: false,
+        access: None,
     };
     let info = ClusterInfo {
         cluster: ClusterId(7),
@@ -573,7 +583,7 @@ fn long_answers_travel_in_parts() {
         nodes: Vec::new(),
         volumes: Vec::new(),
         problems: (0..120_000)
-            .map(|i| format!("partition {i} of volume \"data\" has had no leader for 17 s"))
+            .map(|i| format!("partition {i} of volume \"data\" has had no leader for 17 s").into())
             .collect(),
         faults: Vec::new(),
         removals: vec![VolumeRemoval { volume: VolumeId(3), name: "old".into(), objects: 9, removed: 4 }],

@@ -8,9 +8,8 @@ use bytes::Bytes;
 use fusefs_types::{
     Attr, Extent, FileKind, FsError, Hlc, Incarnation, Ino, KeyRange, MountId, Name, NodeId, ObjectId, PartitionId,
     RangeKey, ReplicaId, RootDir, SessionId, Source, StoreId, Time, Token, VolumeId,
-    answered::{AnsweredBatch, AnsweredBody, AnsweredOp, BatchAnswer, DelegationEnd, JournaledAnswer},
     check::{
-        CheckAnswer, CheckMarks, CheckPage, CheckQuestion, CheckedInode, CheckedName, CountedEntries, InodePlace, Mend,
+        CheckMarks, CheckPage, CheckQuery, CheckReply, CheckedInode, CheckedName, CountedEntries, InodePlace, Mend,
         NamePlace,
     },
     cluster::{
@@ -21,10 +20,13 @@ use fusefs_types::{
     lock::LockTurn,
     ops::*,
     quota::{Amount, FileOwner, OwnerQuota, QuotaStep, TreeQuota},
-    stream::{CallBack, ClientBody, ClientEvent, ServerBody, ServerEvent},
+    stream::{ClientBody, ClientEvent, Recall, ServerBody, ServerEvent},
     trash::{RemovedId, RemovedName},
-    tree::{LinkedFile, TreePage, TreeQuestion, TreeSum},
+    tree::{LinkedFile, TreePage, TreeQuery, TreeSum},
     txn::{Internal, PackedExtent, PartReply, Rest, TxnId, TxnMessage, TxnPart, TxnStep},
+    write_behind::{
+        DelegationEnd, JournaledOperation, WriteBehindBatch, WriteBehindBody, WriteBehindOp, WriteBehindReply,
+    },
 };
 
 /// SplitMix64 with a taste for extremes; or counts, see [`Make::full`].
@@ -40,8 +42,8 @@ impl Make {
     /// Kinds of both inside of other messages. These stay as they are, or the golden examples of those would change.
     const INNER_WRITES: usize = 16;
     const INNER_WRITE_REPLIES: usize = 13;
-    pub const READS: usize = 19;
-    pub const READ_REPLIES: usize = 18;
+    pub const READS: usize = 20;
+    pub const READ_REPLIES: usize = 19;
     pub const INTERNALS: usize = 31;
     pub const PARTS: usize = 14;
     pub const NODE_CALLS: usize = 21;
@@ -305,6 +307,7 @@ impl Make {
             op: [LockOp::Read, LockOp::Write, LockOp::Unlock][self.below(3)],
             pid: self.u32(),
             wait: self.bool(),
+            memory: [MemoryUse::Joins, MemoryUse::Stores, MemoryUse::Unknown][(start % 3) as usize],
         }
     }
     fn held_lock(&mut self) -> HeldLock {
@@ -352,7 +355,7 @@ impl Make {
                 ino: self.ino(),
                 pieces: self.some(3, Make::piece),
                 len: self.raw() >> 1,
-                answered: self.bool(),
+                acknowledged: self.bool(),
                 mtime: self.maybe(Make::time),
                 trunc_seq: self.u64(),
                 kill_priv: self.bool(),
@@ -378,7 +381,7 @@ impl Make {
                 times.extend(self.some(2, Make::read_time));
                 Write::SetAtimes(SetAtimes { times })
             }
-            12 => Write::Recall(Recall {
+            12 => Write::Untrash(Untrash {
                 id: self.removed_id(),
                 uid: self.u32(),
                 to: self.maybe(|m| (m.ino(), m.name())),
@@ -404,42 +407,42 @@ impl Make {
     fn numbers(&mut self) -> Vec<(u64, u64)> {
         self.some(3, |m| (m.u64(), m.u64()))
     }
-    fn answered_op(&mut self) -> AnsweredOp {
+    fn write_behind_op(&mut self) -> WriteBehindOp {
         let (told, makes, print) = (self.hlc(), self.ino(), self.u64());
         let body = match self.below(2) {
             0 => {
                 let v = self.below(Make::INNER_WRITES);
-                AnsweredBody::Write(self.write(v))
+                WriteBehindBody::Write(self.write(v))
             }
-            _ => AnsweredBody::Return(self.ino()),
+            _ => WriteBehindBody::Return(self.ino()),
         };
-        AnsweredOp { told, makes, print, found: self.some(5, Make::u64), body }
+        WriteBehindOp { told, makes, print, found: self.some(5, Make::u64), body }
     }
-    pub fn journaled_answer(&mut self) -> JournaledAnswer {
+    pub fn journaled_operation(&mut self) -> JournaledOperation {
         let reply = self.below(Make::INNER_WRITE_REPLIES);
-        JournaledAnswer {
+        JournaledOperation {
             partition: self.partition(),
             delegation: self.u64(),
-            place: self.u64(),
+            sequence: self.u64(),
             op_id: self.op(),
-            op: self.answered_op(),
+            op: self.write_behind_op(),
             reply: self.maybe(|m| m.write_reply(reply)),
         }
     }
-    pub fn batch(&mut self) -> AnsweredBatch {
-        AnsweredBatch {
+    pub fn batch(&mut self) -> WriteBehindBatch {
+        WriteBehindBatch {
             session: self.session(),
             token: self.token(),
             delegation: self.u64(),
             first: self.u64(),
-            ops: self.some(4, Make::answered_op),
+            ops: self.some(4, Make::write_behind_op),
             ends: self.bool(),
         }
     }
-    pub fn batch_answer(&mut self) -> BatchAnswer {
+    pub fn write_behind_reply(&mut self) -> WriteBehindReply {
         let ends = [DelegationEnd::GivenBack, DelegationEnd::Revoked, DelegationEnd::Refused];
-        BatchAnswer {
-            mark: self.u64(),
+        WriteBehindReply {
+            watermark: self.u64(),
             over: self.maybe(|m| ends[m.below(3)]),
             refused: self.maybe(Make::error),
             waits: self.bool(),
@@ -474,7 +477,7 @@ impl Make {
             attr: self.attr(),
             depth: self.u64() as u8,
             delegation: self.u64(),
-            mark: self.u64(),
+            watermark: self.u64(),
             level: self.u32(),
             numbers: self.numbers(),
         }
@@ -507,7 +510,8 @@ impl Make {
             14 => Read::ListTrash { ino, removed: self.hlc(), uid: self.u32(), limit: self.u32() % 129 },
             15 => Read::LockWaits { owners: self.some(4, Make::lock_holder) },
             17 => Read::Pristine { ino },
-            18.. => Read::Externals { ino, offset: self.u64() },
+            18 => Read::Externals { ino, offset: self.u64() },
+            19.. => Read::LeaseEntries { ino, entries: self.some(4, |m| (m.ino(), m.name(), m.ino())) },
             _ => Read::Owners { owners: self.some(4, Make::file_owner) },
         }
     }
@@ -554,8 +558,8 @@ impl Make {
         Amount { bytes: self.u64(), inodes: self.u64() }
     }
     fn tree(&mut self) -> TreeQuota {
-        let (project, top, unsorted) = (self.u32(), self.ino(), self.u64());
-        TreeQuota { project, top, limit: self.amount(), used: self.amount(), unsorted }
+        let (project, root_dir, unsorted) = (self.u32(), self.ino(), self.u64());
+        TreeQuota { project, root_dir, limit: self.amount(), used: self.amount(), unsorted }
     }
     fn file_owner(&mut self) -> FileOwner {
         if self.below(2) == 0 { FileOwner::User(self.u32()) } else { FileOwner::Group(self.u32()) }
@@ -566,8 +570,8 @@ impl Make {
     }
     fn quota_step(&mut self) -> QuotaStep {
         match self.below(5) {
-            0 => QuotaStep::Limit { top: self.ino(), limit: self.maybe(Make::amount) },
-            1 => QuotaStep::Top { top: self.ino(), project: self.u32() },
+            0 => QuotaStep::Limit { root_dir: self.ino(), limit: self.maybe(Make::amount) },
+            1 => QuotaStep::RootDir { root_dir: self.ino(), project: self.u32() },
             2 => QuotaStep::Unsort { dir: self.ino() },
             3 => QuotaStep::Sort { sorted: self.maybe(|m| (m.place(), m.hlc())) },
             _ => QuotaStep::Owner { owner: self.file_owner(), limit: self.maybe(Make::amount) },
@@ -599,7 +603,8 @@ impl Make {
             12 => ReadReply::Quotas(self.some(4, Make::tree)),
             13 => ReadReply::Trash { names: self.some(4, Make::removed_name), next: self.maybe(Make::removed_id) },
             14 => ReadReply::LockWaits(self.some(4, Make::waiting_call)),
-            16.. => self.import_reply(variant - 16),
+            16 | 17 => self.import_reply(variant - 16),
+            18.. => ReadReply::EntryLeases { granted: self.some(4, Make::bool), lease_ms: self.u32() },
             _ => ReadReply::Owners(self.some(4, Make::owner_quota)),
         }
     }
@@ -607,7 +612,8 @@ impl Make {
         FsError::ALL[self.below(FsError::ALL.len())]
     }
     pub fn reply<T>(&mut self, f: impl FnOnce(&mut Make) -> T) -> Reply<T> {
-        let head = ReplyHead { hlc: self.hlc(), map_generation: self.u64(), lease_ms: self.u32(), level: 0 };
+        let hlc = self.hlc();
+        let head = ReplyHead { hlc, map_generation: self.u64(), lease_ms: self.u32(), level: 0, time_ns: !hlc.0 };
         let refusal = self.below(4) == 0;
         let result = if refusal {
             Err(Refusal {
@@ -656,7 +662,7 @@ impl Make {
                 TxnPart::Whiteout { parent, name, child: ino, kind, uid: self.u32(), gid: self.u32() }
             }
             10 => TxnPart::Discard { ino, parent, name: self.name(), directory: self.bool() },
-            11 => TxnPart::Recall { id: self.removed_id(), uid: self.u32(), parent },
+            11 => TxnPart::Untrash { id: self.removed_id(), uid: self.u32(), parent },
             13.. => TxnPart::Supersede { ino: self.ino(), by: self.maybe(Make::external_file) },
             _ => TxnPart::MakeFile {
                 near: self.key(),
@@ -748,7 +754,13 @@ impl Make {
             prefix: self.text(),
             path_style: self.bool(),
             credential: self.text(),
-            probe: self.some(2, |m| ProbeCheck { name: m.text(), ok: m.bool(), required: m.bool(), detail: m.text() }),
+            probe: self.some(2, |m| ProbeCheck {
+                name: m.text(),
+                ok: m.bool(),
+                required: m.bool(),
+                detail: m.text(),
+                fault: None,
+            }),
         }
     }
     fn member(&mut self) -> Member {
@@ -828,12 +840,12 @@ impl Make {
         let (entries, subdirs, next, version) = (self.u64(), self.u32(), self.u64(), self.u64());
         InodePlace { ino: self.ino(), counted: CountedEntries { entries, subdirs, next, version } }
     }
-    fn check_question(&mut self) -> CheckQuestion {
+    fn check_query(&mut self) -> CheckQuery {
         match self.below(4) {
-            0 => CheckQuestion::Marks,
-            1 => CheckQuestion::Inodes(self.inode_place(), self.inos()),
-            2 => CheckQuestion::Names(self.place(), self.inos()),
-            _ => CheckQuestion::Sessions(self.session()),
+            0 => CheckQuery::Marks,
+            1 => CheckQuery::Inodes(self.inode_place(), self.inos()),
+            2 => CheckQuery::Names(self.place(), self.inos()),
+            _ => CheckQuery::Sessions(self.session()),
         }
     }
     fn checked_inode(&mut self) -> CheckedInode {
@@ -855,17 +867,17 @@ impl Make {
     fn page<T, P>(&mut self, row: fn(&mut Make) -> T, place: fn(&mut Make) -> P) -> CheckPage<T, P> {
         CheckPage { rows: self.some(4, row), looked: self.u64(), next: self.maybe(place) }
     }
-    fn check_answer(&mut self) -> CheckAnswer {
+    fn check_reply(&mut self) -> CheckReply {
         match self.below(4) {
-            0 => CheckAnswer::Marks(CheckMarks {
+            0 => CheckReply::Marks(CheckMarks {
                 ended: self.u64(),
                 next: self.u64(),
                 free: self.some(3, |m| (m.u64(), m.u64())),
                 mended: self.u64(),
             }),
-            1 => CheckAnswer::Inodes(self.page(Make::checked_inode, Make::inode_place)),
-            2 => CheckAnswer::Names(self.page(Make::checked_name, Make::place)),
-            _ => CheckAnswer::Sessions(self.page(Make::session, Make::session)),
+            1 => CheckReply::Inodes(self.page(Make::checked_inode, Make::inode_place)),
+            2 => CheckReply::Names(self.page(Make::checked_name, Make::place)),
+            _ => CheckReply::Sessions(self.page(Make::session, Make::session)),
         }
     }
     fn tree_page(&mut self) -> TreePage {
@@ -902,15 +914,13 @@ impl Make {
             6 => NodeCall::JoinReplica(self.replica_spec()),
             7 => NodeCall::Members(partition),
             8 => NodeCall::ChangeMembers(partition, self.members_at(), self.member_change()),
-            9 => NodeCall::HandOver(partition, self.replica()),
-            10 => NodeCall::Check(partition, self.check_question()),
+            9 => NodeCall::TransferLeader(partition, self.replica()),
+            10 => NodeCall::Check(partition, self.check_query()),
             11 => NodeCall::RecoverReplica(partition, self.replica(), self.replica(), self.log_end()),
             12 => NodeCall::RestartReplica(partition, self.replica()),
             13 => NodeCall::Digest(partition),
-            14 => {
-                NodeCall::CountTree(partition, TreeQuestion { dirs: self.inos(), from: self.u64(), files: self.inos() })
-            }
-            15 => NodeCall::Holders(partition, self.ino()),
+            14 => NodeCall::CountTree(partition, TreeQuery { dirs: self.inos(), from: self.u64(), files: self.inos() }),
+            15 => NodeCall::Openers(partition, self.ino()),
             16 => NodeCall::Loads,
             17 => NodeCall::Point(partition, self.point_step()),
             18 => NodeCall::SeedReplica(self.replica_spec(), Box::new(self.replica_seed())),
@@ -922,9 +932,9 @@ impl Make {
         match variant {
             0 => NodeReply::Ok,
             1 => NodeReply::Objects(self.some(4, Make::object)),
-            2 => NodeReply::Problems(self.some(4, Make::text)),
+            2 => NodeReply::Problems(self.some(4, Make::text), None),
             3 => NodeReply::Members(self.group_members()),
-            4 => NodeReply::Checked(self.check_answer()),
+            4 => NodeReply::Checked(self.check_reply()),
             5 => NodeReply::Digest(self.u64(), self.u64()),
             6 => NodeReply::Tree(self.tree_page()),
             7 => NodeReply::Sessions(self.some(4, Make::session)),
@@ -938,15 +948,15 @@ impl Make {
     pub fn server_event(&mut self, variant: usize) -> ServerEvent {
         let body = match variant {
             0 => ServerBody::Hello,
-            1 => ServerBody::HoldersAsked { group: self.partition(), term: self.u64(), inos: self.inos() },
+            1 => ServerBody::HeldInodesQuery { group: self.partition(), term: self.u64(), inos: self.inos() },
             2 => ServerBody::MapChanged { generation: self.u64() },
             3 => ServerBody::OpenFilesAsked { group: self.partition(), term: self.u64(), after: self.u64() },
             4 => {
                 let group = self.partition();
-                let turns = self.some(4, |m| LockTurn { ino: m.ino(), owner: Some(m.lock_owner()) });
+                let turns = self.some(4, |m| LockTurn { ino: m.ino(), owner: m.lock_owner() });
                 ServerBody::LocksFreed { group, turns }
             }
-            _ => ServerBody::CallBack(CallBack {
+            _ => ServerBody::Recall(Recall {
                 group: self.partition(),
                 delegation: self.u64(),
                 dirs: self.inos(),
@@ -960,7 +970,7 @@ impl Make {
             0 => ClientBody::Nothing,
             1 => {
                 let (group, term, asked, held) = (self.partition(), self.u64(), self.inos(), self.inos());
-                ClientBody::Holders { group, term, asked, held, order: self.u64() }
+                ClientBody::HeldInodes { group, term, asked, held, order: self.u64() }
             }
             _ => {
                 let (group, term, order) = (self.partition(), self.u64(), self.u64());

@@ -49,6 +49,7 @@ class Cluster(FileSystem):
             self.fusefs("key", "create", scope.dir / "keys/key.key")
         peers = ",".join(masters)
         scope.env.update(FUSEFS_MASTER=peers, FUSEFS_TOKEN_FILE=str(token_file), FUSEFS_INSECURE="true")
+        scope.env.update(FUSEFS_INSECURE_STORES="true")
         servers = [
             scope.start(program, "master", "--listen", address, "--peers", peers, "--data-dir", scope.dir / f"master-{n}")
             for n, address in enumerate(masters)

@@ -1,4 +1,4 @@
-//! `cargo xtask dist` makes what people install, below `dist` in the target directory: the program and its debug
+//! `cargo xtask dist` makes what users install, below `dist` in the target directory: the program and its debug
 //! information, an archive, a Debian package, the list of the libraries in the program, and checksums. What the package
 //! has besides the program is in `deploy/package`. The same commit and the same program give the same bytes.
 

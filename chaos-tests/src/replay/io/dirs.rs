@@ -1,6 +1,6 @@
 //! Names: directories, links, xattrs, listings.
 
-use super::{Fd, Io, Plant, StepResult};
+use super::{Fd, Injection, Io, StepResult};
 use rustix::fs::{self, AtFlags, CWD, Mode, RawDir, RenameFlags, XattrFlags};
 use rustix::io::Errno;
 use std::{mem::MaybeUninit, os::fd::AsRawFd, path::Path};
@@ -8,11 +8,11 @@ use std::{mem::MaybeUninit, os::fd::AsRawFd, path::Path};
 impl Io {
     /// rename(2).
     pub fn rename(&mut self, from: &Path, to: &Path) -> StepResult {
-        if self.strikes(Plant::LostRename) {
+        if self.strikes(Injection::LostRename) {
             return Ok(());
         }
-        if self.strikes(Plant::RenameTwice) {
-            let _ = fs::rename(from, to); // its answer is lost
+        if self.strikes(Injection::RenameTwice) {
+            let _ = fs::rename(from, to); // its reply is lost
         }
         self.ok("rename", from, || fs::rename(from, to))
     }
@@ -26,25 +26,25 @@ impl Io {
     }
     /// unlink(2).
     pub fn unlink(&mut self, path: &Path) -> StepResult {
-        if self.strikes(Plant::LostUnlink) {
+        if self.strikes(Injection::LostUnlink) {
             return Ok(());
         }
-        if self.strikes(Plant::UnlinkTwice) {
-            let _ = fs::unlink(path); // its answer is lost
+        if self.strikes(Injection::UnlinkTwice) {
+            let _ = fs::unlink(path); // its reply is lost
         }
         self.ok("unlink", path, || fs::unlink(path))
     }
     /// mkdir(2) with mode 0755.
     pub fn mkdir(&mut self, path: &Path) -> StepResult {
         let mode = Mode::from_raw_mode(0o755);
-        if self.strikes(Plant::MkdirTwice) {
-            let _ = fs::mkdir(path, mode); // its answer is lost
+        if self.strikes(Injection::MkdirTwice) {
+            let _ = fs::mkdir(path, mode); // its reply is lost
         }
         self.ok("mkdir", path, || fs::mkdir(path, mode))
     }
     /// rmdir(2).
     pub fn rmdir(&mut self, path: &Path) -> StepResult {
-        if self.strikes(Plant::LostRmdir) {
+        if self.strikes(Injection::LostRmdir) {
             return Ok(());
         }
         self.ok("rmdir", path, || fs::rmdir(path))
@@ -56,7 +56,7 @@ impl Io {
     /// symlink(2).
     pub fn symlink(&mut self, target: &Path, path: &Path) -> StepResult {
         let mut target = target.to_path_buf();
-        if self.strikes(Plant::WrongTarget) {
+        if self.strikes(Injection::WrongTarget) {
             target.push("x");
         }
         self.ok("symlink", path, || fs::symlink(&target, path))
@@ -67,7 +67,7 @@ impl Io {
     }
     /// link(2).
     pub fn link(&mut self, from: &Path, to: &Path) -> StepResult {
-        if self.strikes(Plant::LostLink) {
+        if self.strikes(Injection::LostLink) {
             return Ok(());
         }
         self.ok("link", from, || fs::linkat(CWD, from, CWD, to, AtFlags::empty()))
@@ -79,7 +79,7 @@ impl Io {
     }
     /// setxattr(2).
     pub fn set_xattr(&mut self, path: &Path, key: &str, value: &[u8], flags: XattrFlags) -> StepResult {
-        if self.strikes(Plant::LostXattr) {
+        if self.strikes(Injection::LostXattr) {
             return Ok(());
         }
         self.ok("setxattr", path, || fs::setxattr(path, key, value, flags))
@@ -98,7 +98,7 @@ impl Io {
     }
     /// removexattr(2).
     pub fn remove_xattr(&mut self, path: &Path, key: &str) -> StepResult {
-        if self.strikes(Plant::KeptXattr) {
+        if self.strikes(Injection::KeptXattr) {
             return Ok(());
         }
         self.ok("removexattr", path, || fs::removexattr(path, key))
@@ -134,10 +134,10 @@ impl Io {
                 next(&mut entries).map_err(|e| self.error("getdents", &dir.path, e))?
             };
             let Some(name) = name else { return Ok(names) };
-            if name == b"." || name == b".." || self.strikes(Plant::MissingName) {
+            if name == b"." || name == b".." || self.strikes(Injection::MissingName) {
                 continue;
             }
-            if self.strikes(Plant::DoubledName) {
+            if self.strikes(Injection::DoubledName) {
                 names.push(name.clone());
             }
             names.push(name);

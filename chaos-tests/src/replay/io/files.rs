@@ -1,6 +1,6 @@
 //! Regular files.
 
-use super::{Fd, Io, Plant, StepResult};
+use super::{Fd, Injection, Io, StepResult};
 use rustix::fs::{self, AtFlags, CWD, Mode, OFlags, Stat, Timespec, Timestamps, UTIME_OMIT};
 use rustix::io::Errno;
 use std::path::{Path, PathBuf};
@@ -43,13 +43,13 @@ impl std::ops::DerefMut for Aligned {
 impl Io {
     /// open(2); files are made with mode 0644.
     pub fn open(&mut self, path: &Path, flags: OFlags) -> StepResult<Fd> {
-        if self.strikes(Plant::Interrupted) {
+        if self.strikes(Injection::Interrupted) {
             return Err(self.error("open", path, Errno::INTR));
         }
         let call = if flags.contains(OFlags::CREATE) { "create" } else { "open" };
         let mode = Mode::from_raw_mode(0o644);
-        if flags.contains(OFlags::EXCL) && self.strikes(Plant::CreateTwice) {
-            let _ = fs::open(path, flags, mode); // its answer is lost
+        if flags.contains(OFlags::EXCL) && self.strikes(Injection::CreateTwice) {
+            let _ = fs::open(path, flags, mode); // its reply is lost
         }
         let fd = self.ok(call, path, || fs::open(path, flags | OFlags::CLOEXEC, mode))?;
         let written = flags.intersects(OFlags::WRONLY | OFlags::RDWR);
@@ -62,10 +62,10 @@ impl Io {
     }
     /// close(2) with its result.
     pub fn close(&mut self, fd: Fd) -> StepResult {
-        if fd.written && self.strikes(Plant::EmptyFile) {
-            let _ = fs::ftruncate(&fd, 0); // planted
+        if fd.written && self.strikes(Injection::EmptyFile) {
+            let _ = fs::ftruncate(&fd, 0); // injected
         }
-        let fails = self.strikes(Plant::FailedClose);
+        let fails = self.strikes(Injection::FailedClose);
         let Fd { fd, path, .. } = fd;
         self.ok("close", &path, || {
             nix::unistd::close(fd).map_err(|e| Errno::from_raw_os_error(e as i32))?;
@@ -74,34 +74,34 @@ impl Io {
     }
     /// One pwrite(2) that must take everything.
     pub fn pwrite(&mut self, fd: &Fd, buf: &[u8], offset: u64) -> StepResult {
-        if self.strikes(Plant::LostHandle) {
+        if self.strikes(Injection::LostHandle) {
             return Err(self.error("pwrite", &fd.path, Errno::BADF));
         }
-        if self.strikes(Plant::FailedDirectWrite) {
+        if self.strikes(Injection::FailedDirectWrite) {
             return Err(self.error("pwrite", &fd.path, Errno::IO));
         }
-        if self.strikes(Plant::LostWrite) || self.strikes(Plant::LostCount) {
+        if self.strikes(Injection::LostWrite) || self.strikes(Injection::LostCount) {
             return Ok(());
         }
         let (mut buf, mut older) = (std::borrow::Cow::Borrowed(buf), Vec::new());
-        if self.strikes(Plant::FlippedByte) {
+        if self.strikes(Injection::FlippedByte) {
             let at = buf.len() / 2;
             buf.to_mut()[at] ^= 1;
         }
-        if self.strikes(Plant::LateWrite) {
+        if self.strikes(Injection::LateWrite) {
             older = vec![0; buf.len()];
             let n = rustix::io::pread(fd, &mut older[..], offset).unwrap_or(0);
             older.truncate(n);
         }
         let wanted = buf.len();
-        if self.strikes(Plant::ShortWrite) {
+        if self.strikes(Injection::ShortWrite) {
             let half = wanted / 2 / ALIGN * ALIGN;
             let _ = rustix::io::pwrite(fd, &buf[..half], offset);
             return Err(self.mismatch("pwrite", &fd.path, format!("short: {half} of {wanted} bytes")));
         }
         let n = self.ok("pwrite", &fd.path, || rustix::io::pwrite(fd, &buf, offset))?;
         if !older.is_empty() {
-            let _ = rustix::io::pwrite(fd, &older, offset); // planted
+            let _ = rustix::io::pwrite(fd, &older, offset); // injected
         }
         if n == wanted {
             Ok(())
@@ -111,24 +111,24 @@ impl Io {
     }
     /// One write(2) at the end of an O_APPEND file that must take everything.
     pub fn append(&mut self, fd: &Fd, record: &[u8]) -> StepResult {
-        if self.strikes(Plant::LostAppend) {
+        if self.strikes(Injection::LostAppend) {
             return Ok(());
         }
-        if self.strikes(Plant::SwappedAppends) {
+        if self.strikes(Injection::SwappedAppends) {
             self.stash = Some((PathBuf::new(), 0, record.to_vec()));
             return Ok(());
         }
-        if self.strikes(Plant::DoubledAppend) {
-            let _ = rustix::io::write(fd, record); // planted
+        if self.strikes(Injection::DoubledAppend) {
+            let _ = rustix::io::write(fd, record); // injected
         }
         let mut record = std::borrow::Cow::Borrowed(record);
-        if self.strikes(Plant::TornAppend) {
+        if self.strikes(Injection::TornAppend) {
             let last = record.len() - 1;
             record.to_mut()[last] ^= 0x80;
         }
         let n = self.ok("append", &fd.path, || rustix::io::write(fd, &record))?;
         if let Some((.., later)) = self.stash.take() {
-            let _ = rustix::io::write(fd, &later); // planted
+            let _ = rustix::io::write(fd, &later); // injected
         }
         if n == record.len() {
             return Ok(());
@@ -138,10 +138,10 @@ impl Io {
     /// One pread(2); returns how many bytes it gave.
     pub fn pread(&mut self, fd: &Fd, buf: &mut [u8], offset: u64) -> StepResult<usize> {
         let n = self.ok("pread", &fd.path, || rustix::io::pread(fd, &mut *buf, offset))?;
-        if n > 0 && self.strikes(Plant::FlippedDirectRead) {
+        if n > 0 && self.strikes(Injection::FlippedDirectRead) {
             buf[n / 2] ^= 0x10;
         }
-        if self.strikes(Plant::LostOrphan) {
+        if self.strikes(Injection::LostOrphan) {
             buf.fill(0);
         }
         Ok(n)
@@ -196,28 +196,28 @@ impl Io {
         len: u64,
         f: impl FnOnce() -> Result<(), Errno>,
     ) -> StepResult {
-        if matches!(self.plant, Some(Plant::LostTruncate | Plant::RisenBytes)) {
+        if matches!(self.inject, Some(Injection::LostTruncate | Injection::RisenBytes)) {
             let size = fs::fstat(fd).map_or(0, |s| s.st_size as u64);
-            if len < size && self.strikes(Plant::LostTruncate) {
+            if len < size && self.strikes(Injection::LostTruncate) {
                 return Ok(());
             }
-            if len < size && self.strikes(Plant::RisenBytes) {
+            if len < size && self.strikes(Injection::RisenBytes) {
                 let mut tail = vec![0; (size - len) as usize];
-                let _ = rustix::io::pread(fd, &mut tail[..], len); // planted
+                let _ = rustix::io::pread(fd, &mut tail[..], len); // injected
                 self.stash = Some((fd.path.clone(), len, tail));
             }
         }
         self.ok(call, &fd.path, f)?;
         if let Some((_, at, tail)) = self.stash.take_if(|(path, at, _)| *path == fd.path && len > *at) {
             let n = tail.len().min((len - at) as usize);
-            let _ = rustix::io::pwrite(fd, &tail[..n], at); // planted
+            let _ = rustix::io::pwrite(fd, &tail[..n], at); // injected
         }
         Ok(())
     }
     /// fstat(2).
     pub fn fstat(&mut self, fd: &Fd) -> StepResult<Stat> {
         let mut stat = self.ok("fstat", &fd.path, || fs::fstat(fd))?;
-        if self.strikes(Plant::WrongNlink) {
+        if self.strikes(Injection::WrongNlink) {
             stat.st_nlink += 1;
         }
         Ok(stat)
@@ -225,7 +225,7 @@ impl Io {
     /// lstat(2).
     pub fn lstat(&mut self, path: &Path) -> StepResult<Stat> {
         let mut stat = self.ok("lstat", path, || fs::lstat(path))?;
-        if self.strikes(Plant::WrongNlink) {
+        if self.strikes(Injection::WrongNlink) {
             stat.st_nlink += 1;
         }
         Ok(stat)
@@ -237,13 +237,13 @@ impl Io {
     /// Sets the modification time, by path.
     pub fn utimens(&mut self, path: &Path, mtime: Mtime) -> StepResult {
         let mut set = times(mtime);
-        if self.strikes(Plant::WrongTime) {
+        if self.strikes(Injection::WrongTime) {
             set.last_modification.tv_nsec ^= 1;
         }
         if let Some((other, ..)) = self.stash.take() {
-            let _ = fs::utimensat(CWD, &other, &times((mtime.0 + 1, 0)), AtFlags::empty()); // planted
+            let _ = fs::utimensat(CWD, &other, &times((mtime.0 + 1, 0)), AtFlags::empty()); // injected
         }
-        if self.strikes(Plant::OverwrittenTime) {
+        if self.strikes(Injection::OverwrittenTime) {
             self.stash = Some((path.to_path_buf(), 0, Vec::new()));
         }
         self.ok("utimens", path, || fs::utimensat(CWD, path, &set, AtFlags::empty()))

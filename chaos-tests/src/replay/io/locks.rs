@@ -1,6 +1,6 @@
 //! flock(2) and fcntl(2) record locks. Waits are not pauses: they depend on the other lockers.
 
-use super::{Fd, Io, Plant, StepResult};
+use super::{Fd, Injection, Io, StepResult};
 use nix::fcntl::{FcntlArg, fcntl};
 use rustix::fs::{self, FlockOperation};
 use rustix::io::Errno;
@@ -8,7 +8,7 @@ use rustix::io::Errno;
 impl Io {
     /// flock(2), waiting.
     pub fn flock(&mut self, fd: &Fd, shared: bool) -> StepResult {
-        if self.strikes(Plant::FakeFlock) {
+        if self.strikes(Injection::FakeFlock) {
             return Ok(());
         }
         let operation = if shared { FlockOperation::LockShared } else { FlockOperation::LockExclusive };
@@ -29,7 +29,7 @@ impl Io {
     }
     /// F_SETLKW of a write lock on `start..start + len`.
     pub fn lock_range(&mut self, fd: &Fd, start: i64, len: i64) -> StepResult {
-        if self.strikes(Plant::FakeFcntl) {
+        if self.strikes(Injection::FakeFcntl) {
             return Ok(());
         }
         let result = self.call("fcntl wait", &fd.path, true, || set(fd, libc::F_WRLCK, start, len, true));

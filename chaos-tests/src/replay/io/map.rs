@@ -1,6 +1,6 @@
 //! Shared mappings of files.
 
-use super::{Fd, Io, Plant, StepResult};
+use super::{Fd, Injection, Io, StepResult};
 use rustix::io::Errno;
 use std::{os::fd::AsRawFd, path::PathBuf, ptr::NonNull};
 
@@ -63,8 +63,8 @@ impl Io {
             let result = unsafe { libc::msync(map.start.as_ptr().cast(), map.len, libc::MS_SYNC) };
             if result == 0 { Ok(()) } else { Err(last_error()) }
         })?;
-        if self.strikes(Plant::LostPage) {
-            let _ = rustix::io::pwrite(fd, &[0x55], map.len as u64 / 2); // planted
+        if self.strikes(Injection::LostPage) {
+            let _ = rustix::io::pwrite(fd, &[0x55], map.len as u64 / 2); // injected
         }
         Ok(())
     }

@@ -9,8 +9,8 @@ pub use files::{Aligned, Mtime, mtime, nlink};
 pub use map::Map;
 
 use super::{
+    inject::Injection,
     now_ns,
-    plant::Plant,
     record::{CallSlot, InFlight, Latency, ProblemKind, Recorder},
 };
 use rustix::io::Errno;
@@ -21,8 +21,8 @@ use std::{
     sync::Arc,
 };
 
-/// A planted corruption strikes one in so many of the calls that it could strike.
-const PLANT_EVERY: u64 = 7;
+/// An injected corruption strikes one in so many of the calls that it could strike.
+const INJECT_EVERY: u64 = 7;
 
 /// Something went wrong and is recorded; the step ends.
 #[derive(Clone, Copy, Debug)]
@@ -53,8 +53,8 @@ pub struct Io {
     job: String,
     step: u64,
     latency: BTreeMap<&'static str, Latency>,
-    answers: Vec<u64>,
-    plant: Option<Plant>,
+    replies: Vec<u64>,
+    inject: Option<Injection>,
     chances: u64,
     stash: Option<(PathBuf, u64, Vec<u8>)>,
 }
@@ -62,21 +62,21 @@ pub struct Io {
 impl Drop for Io {
     fn drop(&mut self) {
         let kind = self.job.trim_end_matches(|c: char| c.is_ascii_digit());
-        self.recorder.absorb(kind, self.step, &self.latency, &self.answers);
+        self.recorder.absorb(kind, self.step, &self.latency, &self.replies);
     }
 }
 
 impl Io {
     /// For the thread that runs `job`.
-    pub fn new(recorder: &Arc<Recorder>, job: &str, plant: Option<Plant>) -> Io {
+    pub fn new(recorder: &Arc<Recorder>, job: &str, inject: Option<Injection>) -> Io {
         Io {
             recorder: recorder.clone(),
             slot: recorder.slot(),
             job: job.into(),
             step: 0,
             latency: BTreeMap::new(),
-            answers: Vec::new(),
-            plant,
+            replies: Vec::new(),
+            inject,
             chances: 0,
             stash: None,
         }
@@ -89,13 +89,13 @@ impl Io {
     pub fn steps(&self) -> u64 {
         self.step
     }
-    /// Whether the planted corruption is `plant` and strikes now.
-    fn strikes(&mut self, plant: Plant) -> bool {
-        if self.plant != Some(plant) {
+    /// Whether the injected corruption is `inject` and strikes now.
+    fn strikes(&mut self, inject: Injection) -> bool {
+        if self.inject != Some(inject) {
             return false;
         }
         self.chances += 1;
-        self.chances.is_multiple_of(PLANT_EVERY)
+        self.chances.is_multiple_of(INJECT_EVERY)
     }
     /// Runs one call and records its time.
     fn call<T>(
@@ -119,7 +119,7 @@ impl Io {
         self.latency.entry(call).or_default().add((end - start) / 1000);
         self.recorder.slow(call, start, end, wait);
         if Recorder::is_served(call) {
-            self.answers.push(end);
+            self.replies.push(end);
         }
         result
     }

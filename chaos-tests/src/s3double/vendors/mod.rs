@@ -74,7 +74,7 @@ pub struct VendorBucket {
     pub page_max: Option<usize>,
     /// Listings have no `IsTruncated`, which the API reference does not mark as required.
     pub omits_truncated: bool,
-    /// Listings of versions are denied, and so is the question whether there are any.
+    /// Listings of versions are denied, and so is the query whether there are any.
     pub denies_versions: bool,
     /// Clients may list only keys with this prefix.
     pub list_prefix: Option<&'static str>,

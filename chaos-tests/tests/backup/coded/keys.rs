@@ -210,7 +210,7 @@ fn die_in_rekey(stack: &mut Stack, keys: &KeyDir, steps: &Path, step: &str) -> R
 /// Checks: PROTOCOL 104.
 #[test]
 #[ignore = "full: a rare mistake with keys, on a cluster of its own"]
-fn a_logged_key_opens_the_bucket_unless_a_bug_is_planted() -> Result<()> {
+fn a_logged_key_opens_the_bucket_unless_a_bug_is_injected() -> Result<()> {
     for bug in ["", "keyring-after-log"] {
         let steps = scratch()?;
         let env = [("FUSEFS_PLANT_REKEY", steps.path().to_str().unwrap()), ("FUSEFS_PLANT", bug)];

@@ -1,7 +1,10 @@
 //! What leaves the cluster's machines, and what stays on their disks.
 
 use super::*;
-use fusefs_chaos_tests::{shell::sh, stack::drop_caches};
+use fusefs_chaos_tests::{
+    shell::sh,
+    stack::{cache_space, drop_caches},
+};
 
 const MARKS: [&str; 10] =
     ["volume", "unsaved", "label", "snapshot", "name", "xattr", "link", "inline", "staged", "large"];
@@ -30,7 +33,8 @@ fn leaks(options: &str) -> Result<[Vec<&'static str>; 2]> {
         r#"{"name": "marked-volume", "labels": {"tag": "marked-label"}}"#,
     );
     sh(stack.tmp(), "curl", &["-sS", "--fail-with-body", "-H", &token, "-d", body, &api])?;
-    let cache = stack.tmp().join("cache");
+    let space = cache_space()?;
+    let cache = space.path().join("cache");
     let cached = ["--cache-dir", cache.to_str().unwrap()];
     stack.mount("marked-volume", &cached)?;
     let script = "echo marked-inline >marked-name; setfattr -n user.a -v marked-xattr .; ln -s marked-link link
@@ -96,7 +100,7 @@ fn a_decoder_from_the_manual_opens_stored_objects() -> Result<()> {
 /// Checks: PROTOCOL 104.
 #[test]
 #[ignore = "full: searches all requests, disks and output"]
-fn no_key_is_on_a_disk_or_in_any_output_unless_a_bug_is_planted() -> Result<()> {
+fn no_key_is_on_a_disk_or_in_any_output_unless_a_bug_is_injected() -> Result<()> {
     for bug in ["", "key-in-log"] {
         let (mut stack, _gate, keys) = start(ONE, BOTH, &[("FUSEFS_PLANT", bug), ("FUSEFS_LOG", "debug")])?;
         stack.mount_supervised("work", &["--no-protect"], &[("FUSEFS_LOG", "debug")])?;

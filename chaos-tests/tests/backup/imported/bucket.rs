@@ -103,9 +103,12 @@ impl SourceBucket {
     pub fn reads(&self) -> Result<usize> {
         let tape = String::from_utf8_lossy(&self.gate.record()).into_owned();
         let requests = || tape.lines().filter(|line| line.ends_with(" HTTP/1.1"));
-        let change = requests().find(|line| !line.starts_with("GET ") && !line.starts_with("HEAD "));
+        // The POST asks the server's STS for read-only keys. Its body has no line end, so the next request follows it.
+        let is = |line: &str, method: &str| line.split(' ').next().is_some_and(|first| first.ends_with(method));
+        let change =
+            requests().find(|line| !(is(line, "GET") || is(line, "HEAD") || line.ends_with("POST / HTTP/1.1")));
         ensure!(change.is_none(), "the source has got {change:?}");
-        Ok(requests().filter(|line| line.starts_with("GET ")).count())
+        Ok(requests().filter(|line| is(line, "GET")).count())
     }
 }
 

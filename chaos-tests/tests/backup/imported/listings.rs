@@ -39,7 +39,7 @@ fn serve(keys: &[&str]) -> Result<String> {
 
 /// Checks: PROTOCOL 107.
 #[test]
-fn odd_keys_are_named_and_a_short_listing_deletes_nothing_unless_a_bug_is_planted() -> Result<()> {
+fn odd_keys_are_named_and_a_short_listing_deletes_nothing_unless_a_bug_is_injected() -> Result<()> {
     let (mut stack, long) = (Stack::start(ONE)?, "n".repeat(256));
     let odd = ["../up", "/abs", "a", "a//b", "a/./b", "n%00l", "%FF", &long, "slash/", "cold", "untagged", "link/%1B"];
     run(&stack, &serve(&[&odd[..], &["a/b", "marker/", "two%0Alines+%2B"]].concat())?)?;
@@ -60,7 +60,7 @@ fn odd_keys_are_named_and_a_short_listing_deletes_nothing_unless_a_bug_is_plante
     says(&stack, 1, "import lake work --delete", "has no objects")?;
     run(&stack, &serve(&["other"])?)?;
     for bug in ["", "trusts-listing"] {
-        planted(&stack, bug, "import lake work --delete")?;
+        injected(&stack, bug, "import lake work --delete")?;
         assert_eq!(fs::read(stack.at(0).join("a/b")).is_ok(), bug.is_empty());
     }
     Ok(())

@@ -7,8 +7,8 @@ use nix::sys::signal::Signal;
 /// Checks: SEMANTICS imported-files.
 #[test]
 fn a_refresh_follows_the_source_and_keeps_what_users_made() -> Result<()> {
-    for plant in ["", "files-apart"] {
-        let (mut stack, lake) = start(S3Kind::Versitygw, ONE, &[("FUSEFS_PLANT", plant)])?;
+    for inject in ["", "files-apart"] {
+        let (mut stack, lake) = start(S3Kind::Versitygw, ONE, &[("FUSEFS_PLANT", inject)])?;
         lake.keep_versions()?;
         lake.put("d/{changed,edited,gone,kept,linked,moved,open,same}", "old ")?;
         (0..2).try_for_each(|_| stack.mount("work", &[]).map(drop))?;
@@ -49,7 +49,7 @@ fn a_refresh_follows_the_source_and_keeps_what_users_made() -> Result<()> {
 /// Checks: PROTOCOL 107.
 #[test]
 #[ignore = "full: a rare race of a refresh"]
-fn a_paused_writer_keeps_its_file_through_a_failover_unless_a_bug_is_planted() -> Result<()> {
+fn a_paused_writer_keeps_its_file_through_a_failover_unless_a_bug_is_injected() -> Result<()> {
     for bug in ["", "supersedes-open"] {
         let (mut stack, lake) = start(S3Kind::Versitygw, ONE, &[("FUSEFS_PLANT", bug)])?;
         lake.keep_versions()?;
@@ -75,7 +75,7 @@ fn a_paused_writer_keeps_its_file_through_a_failover_unless_a_bug_is_planted() -
 /// Checks: PROTOCOL 106; SEMANTICS imported-files.
 #[test]
 #[ignore = "full: needs MinIO or rclone"]
-fn a_replaced_object_gives_old_bytes_or_eio_unless_a_bug_is_planted() -> Result<()> {
+fn a_replaced_object_gives_old_bytes_or_eio_unless_a_bug_is_injected() -> Result<()> {
     for kind in [S3Kind::Versitygw, S3Kind::Minio, S3Kind::Rclone] {
         let ((mut stack, lake), [old, new]) =
             (start(kind, ONE, NO_BACKUPS)?, [1, 2].map(|seed| random(seed, 40 << 20)));

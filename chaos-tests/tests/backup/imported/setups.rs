@@ -1,8 +1,6 @@
 //! Imports beside limits, restores, credentials, earlier releases and `fusefs dev`.
 
 use super::*;
-use fusefs_chaos_tests::stack::MountedClient;
-use nix::sys::signal::Signal;
 
 #[test]
 #[ignore = "full: a rare setup of sources, on a cluster of its own"]
@@ -77,32 +75,6 @@ fn minio_pins_versions_and_issues_temporary_credentials() -> Result<()> {
 }
 
 #[test]
-#[ignore = "full: builds an earlier release"]
-fn the_last_release_never_meets_an_imported_file() -> Result<()> {
-    let (mut stack, lake) = start(S3Kind::Versitygw, ONE, NO_BACKUPS)?;
-    lake.put("file", "data")?;
-    stack.mount_program = Some("fusefs-9895f1cd".into());
-    stack.mount("work", &[])?;
-    says(&stack, 1, "import lake work", "upgrade these mounts first")?;
-
-    let old_mount = stack.clients[0].serving()?;
-    MountedClient::signal(&old_mount, Signal::SIGSTOP)?;
-    ensure!(stack.servers.masters[0].kill());
-    stack.servers.masters[0].start()?;
-    let paused = says(&stack, 1, "import lake work", "may be too old");
-    MountedClient::signal(&old_mount, Signal::SIGCONT)?;
-    paused?;
-    says(&stack, 1, "import lake work", "upgrade these mounts first").context("after a failover")?;
-    stack.clients[0].stop()?;
-    run(&stack, "import lake work")?;
-    // The mount point can appear before the client is refused, so this waits until the command has ended.
-    let ended = stack.mount("work", &[]).and_then(|n| stack.clients[n].child.wait_for(|| false));
-    let said = format!("{:#}", ended.err().context("the mount has not ended")?);
-    ensure!(said.contains("ended at start") && said.contains("upgrade this client"), "{said}");
-    Ok(())
-}
-
-#[test]
 #[ignore = "full: a rare setup of sources, on a cluster of its own"]
 fn dev_imports_once() -> Result<()> {
     let (lake, dir) = (SourceBucket::start(S3Kind::Versitygw)?, fusefs_chaos_tests::stack::scratch()?);
@@ -136,7 +108,7 @@ fn a_new_source_needs_its_credential_on_every_master() -> Result<()> {
     stack.servers.masters.push(follower);
     let add = format!("source add lake {} --credential reader", lake.url());
     let missing = format!("on master {}", stack.dir.master_addrs()[2]);
-    // A master counts once the leader has heard from it.
+    // A master counts once the leader has received a message from it.
     eventually(SOON, || Ok(says(&stack, 1, &add, &missing).is_ok()))?;
     give(&one, "mistyped")?;
     says(&stack, 1, &add, "differs between the masters")?;

@@ -142,7 +142,7 @@ impl FileClient {
         let (pieces, grow_to) = (vec![piece], to as u64);
         let file = CommitFile { ino, trunc_seq, pieces, mtime: None, grow_to, kill_priv: false, set: None };
         let done = self.worker.change(&Write::Commit(Commit { files: vec![file] })).await;
-        // Also for a small piece: the retry of a commit that was refused for want of room gets this answer.
+        // Also for a small piece: the retry of a commit that was refused for want of room gets this reply.
         if done == Err(FsError::UseObject) && is_inline {
             return Ok(()); // the next comparison shows that no copy of the request has changed the file
         }

@@ -10,7 +10,7 @@ use fusefs_types::{
     FsError, Ino,
     cluster::NodeCall,
     limits,
-    ops::{Envelope, Read, ReadReply, Recall, Write, WriteReply},
+    ops::{Envelope, Read, ReadReply, Untrash, Write, WriteReply},
     trash::RemovedId,
     txn::Internal,
 };
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 /// How long the trash keeps a name.
 pub(super) const KEEP: Duration = Duration::from_secs(3);
-/// Tries of an order while nothing is wrong, and the pause between them.
+/// Tries of a command while nothing is wrong, and the pause between them.
 const TRIES: u64 = 600;
 const AGAIN_MS: u64 = 50;
 
@@ -44,11 +44,11 @@ impl FileClient {
         self.keep_for(KEEP, 1).await
     }
 
-    /// Orders all partitions to keep names for so long, as the masters do.
+    /// Commands all partitions to keep names for so long, as the masters do.
     pub(super) async fn keep_for(&self, keep: Duration, generation: u64) -> Result<(), String> {
         'partitions: for base in self.worker.bases() {
             for _ in 0..TRIES {
-                if self.order(base, |_| Internal::SetTrash { keep_ms: keep.as_millis() as u64, generation }).await {
+                if self.command(base, |_| Internal::SetTrash { keep_ms: keep.as_millis() as u64, generation }).await {
                     continue 'partitions;
                 }
                 pause_ms(AGAIN_MS).await;
@@ -59,7 +59,7 @@ impl FileClient {
     }
 
     /// Has the leader of an inode's partition log a command, which is made from its term. False: it may not have.
-    async fn order(&self, ino: Ino, command: impl Fn(u64) -> Internal) -> bool {
+    async fn command(&self, ino: Ino, command: impl Fn(u64) -> Internal) -> bool {
         let volume = self.worker.client.grant().volume.id;
         for live in self.store.net.nodes.all() {
             let mut led = live.core.host().groups().into_iter().filter(|g| g.status().ready);
@@ -105,7 +105,7 @@ impl FileClient {
             return if is_old { removed.is_gone() } else { Ok(()) };
         }
         // As a leader would that took it for an orphan: this must do nothing.
-        self.order(ino, |term| Internal::FreeUnheld { inos: vec![ino], term }).await;
+        self.command(ino, |term| Internal::FreeUnheld { inos: vec![ino], term }).await;
         self.removed.push(removed);
         Ok(())
     }
@@ -125,8 +125,8 @@ impl FileClient {
                 return Ok(());
             }
         };
-        let recall = Recall { id: removed.id, uid: 1, to: to.as_ref().map(|(dir, text)| (*dir, name(text))) };
-        match (self.worker.write(Write::Recall(recall)).await, to) {
+        let untrash = Untrash { id: removed.id, uid: 1, to: to.as_ref().map(|(dir, text)| (*dir, name(text))) };
+        match (self.worker.write(Write::Untrash(untrash)).await, to) {
             (Ok(WriteReply::Linked { attr, .. }), Some(place)) if attr.ino == removed.file.ino => {
                 self.count("removed files restored");
                 self.files.push(KnownFile { place, ..removed.file });
@@ -147,7 +147,7 @@ impl FileClient {
     pub(super) async fn empty_trash(&mut self) -> Result<(), String> {
         self.count("trashes emptied");
         for id in self.list_trash().await? {
-            let done = self.worker.change(&Write::Recall(Recall { id, uid: 0, to: None })).await;
+            let done = self.worker.change(&Write::Untrash(Untrash { id, uid: 0, to: None })).await;
             done.map_err(|e| format!("{id} is listed, and cannot be given up: {e:?}"))?;
         }
         Ok(())

@@ -19,7 +19,7 @@ use fusefs_cluster_state::{
 };
 use fusefs_data_path::object::MemoryStore;
 use fusefs_meta_client::{Components as ClientParts, MasterClient, MetaClient, MetaSettings};
-use fusefs_metanode::{Metanode, MetanodeComponents, MetanodeSettings, NodeIdentity, Planted};
+use fusefs_metanode::{Injected, Metanode, MetanodeComponents, MetanodeSettings, NodeIdentity};
 use fusefs_raft_host::{Disk, HostComponents, MemNet, MemNetSettings, PeerHandler, PeerNet, SimDisk, Timers};
 use fusefs_types::{
     ClusterId, FsError, Incarnation, Ino, MountId, NodeId, SessionId, Token, VolumeId,
@@ -99,7 +99,7 @@ pub struct MoveCluster {
     /// The store as the masters know it: for catalogs and images. Its name is unique in the process.
     pub record: StoreRecord,
     machines: Mutex<Vec<Machine>>,
-    planted: Planted,
+    injected: Injected,
     seed: u64,
     start: Instant,
     healed: Mutex<Option<Instant>>,
@@ -124,7 +124,7 @@ impl Workplace for MoveCluster {
 
 impl MoveCluster {
     /// Starts the masters and the metanodes, and creates the volume.
-    pub async fn new(seed: u64, planted: Planted) -> Result<Arc<MoveCluster>, String> {
+    pub async fn new(seed: u64, injected: Injected) -> Result<Arc<MoveCluster>, String> {
         let (start, rng) = (Instant::now(), SimRng::new(seed ^ 0x30e5));
         let machine = |n: usize| Machine {
             disk: NodeDisk::new(n, 0, Duration::from_micros(200 + rng.below(4_000))),
@@ -143,7 +143,7 @@ impl MoveCluster {
             net,
             raft: MemNet::new(seed ^ 0x4af8, MemNetSettings::default()),
             machines: Mutex::new((0..NODES).map(machine).collect()),
-            planted,
+            injected,
             seed,
             start,
             healed: Mutex::default(),
@@ -213,7 +213,7 @@ impl MoveCluster {
             checkpoint_bytes: CHECKPOINT_BYTES,
             move_bytes_per_s: 0,
             object_grace_ms: GRACE.as_millis() as u64,
-            planted: packing_early(self.planted).into(),
+            injected: packing_early(self.injected).into(),
             ..MetanodeSettings::new("")
         }
     }
@@ -231,7 +231,7 @@ impl MoveCluster {
             (machine.disk.id, machine.disk.cluster, machine.starts, machine.disk.registered)
         };
         if disk.simulated() >= Some(HANGS) {
-            disk.heal(); // no process starts from a disk that does not answer
+            disk.heal(); // no process starts from a disk that does not respond
         }
         let rng = SimRng::new(self.seed ^ (starts << 32) ^ ((n as u64) << 56));
         let settings = self.settings();
@@ -314,8 +314,8 @@ impl MoveCluster {
         self.boot(n).await.map(|()| self.id(n))
     }
 
-    /// Sends a metanode an order or a question of the masters.
-    pub async fn order(&self, n: usize, call: NodeCall) -> Result<NodeReply, Refusal> {
+    /// Sends a metanode a command or a query from the masters.
+    pub async fn command(&self, n: usize, call: NodeCall) -> Result<NodeReply, Refusal> {
         let live = self.net.nodes.live(n).ok_or(FsError::Unavailable)?;
         let volume = self.masters.view(|s| s.live_volume(VOLUME).map_or(VolumeId(0), |v| v.id));
         let envelope = Envelope { cluster: CLUSTER, volume, deadline_ms: 5_000, ..Envelope::default() };
@@ -340,7 +340,7 @@ impl MoveCluster {
         };
         let settings = MetaSettings::new(MASTERS.map(str::to_owned).to_vec(), Bytes::new());
         let client = MetaClient::connect(settings, components, request).await.map_err(|e| e.message)?;
-        client.set_holders(Arc::new(NothingOpen));
+        client.set_listener(Arc::new(NothingOpen));
         Ok(client)
     }
 

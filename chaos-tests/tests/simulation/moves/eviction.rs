@@ -1,4 +1,5 @@
-//! A machine with a lock is cut off while a standby waits, under faults of the servers, and returns.
+//! A machine with a lock is cut off while a standby waits, under faults of the servers, and returns. The volume has
+//! no setting.
 
 use super::{
     cluster::{MoveCluster, NODES, VOLUME},
@@ -11,7 +12,7 @@ use crate::sim::{
     work::create,
 };
 use fusefs_meta_client::MetaClient;
-use fusefs_metanode::Planted;
+use fusefs_metanode::Injected;
 use fusefs_types::{
     Ino, MountId,
     cluster::{MasterCall, SessionRequest},
@@ -31,7 +32,7 @@ const PAUSE_S: u64 = 300;
 
 /// Plays one seed. `skips_fences` injects a bug.
 pub async fn play(seed: u64, skips_fences: bool) -> Result<SimOutcome, String> {
-    let cluster = MoveCluster::new(seed, Planted::default()).await?;
+    let cluster = MoveCluster::new(seed, Injected::default()).await?;
     cluster.masters.skips_fences.store(skips_fences, Ordering::Relaxed);
     let result = Box::pin(history(&cluster, seed)).await;
     cluster.end();
@@ -40,13 +41,12 @@ pub async fn play(seed: u64, skips_fences: bool) -> Result<SimOutcome, String> {
 
 async fn history(c: &Arc<MoveCluster>, seed: u64) -> Result<(), String> {
     let (holder, bases) = work(c, seed).await?;
-    ask(c, MasterCall::SetEvictAfter(VOLUME.into(), 60)).await?;
     let pair = Rivals { c, holder, standby: c.mount(1).await?, bases, rng: SimRng::new(seed ^ 0xe71c) };
     if !pair.locks(&pair.holder).await? {
         return Err("the first lock is refused".into());
     }
     pair.pause(seed % 4).await?;
-    pair.die(seed % 3).await?;
+    pair.die(if seed % 6 == 3 { 3 } else { seed % 3 }).await?;
     c.net.heal();
     pause_ms(10_000).await;
     let (session, token, client) = (pair.holder.grant().session, pair.holder.grant().token, String::new());
@@ -70,7 +70,16 @@ struct Rivals<'a> {
 impl Rivals<'_> {
     async fn locks(&self, client: &MetaClient) -> Result<bool, String> {
         let (ino, owner) = (self.bases[0], LockOwner { space: LockSpace::Flock, id: 1 });
-        let lock = SetLock { ino, owner, start: 0, end: LOCK_END, op: LockOp::Write, pid: 1, wait: false };
+        let lock = SetLock {
+            ino,
+            owner,
+            start: 0,
+            end: LOCK_END,
+            op: LockOp::Write,
+            pid: 1,
+            wait: false,
+            memory: Default::default(),
+        };
         match timeout(Duration::from_secs(10), client.write_internal(Write::SetLock(lock))).await {
             Ok(Err(error)) => Err(format!("a lock: {error}")),
             tried => Ok(matches!(tried, Ok(Ok(WriteReply::Locked { .. })))),
@@ -96,7 +105,7 @@ impl Rivals<'_> {
         }
     }
 
-    /// The holder is silent while no one waits, its machine vouches, or the masters or the metanodes hear nothing.
+    /// The holder is silent while no one waits, its machine vouches, or the masters or the metanodes receive nothing.
     async fn pause(&self, kind: u64) -> Result<(), String> {
         self.isolate(Who::Client(0));
         match kind {
@@ -117,10 +126,11 @@ impl Rivals<'_> {
         if self.takes_over(20).await? { Err(format!("a pause of kind {kind} has evicted the holder")) } else { Ok(()) }
     }
 
-    /// The holder stays away, beside no fault, a failover, or a partition that hears of the end late.
+    /// The holder stays away, beside no fault, a failover, a partition that learns of the end late, or an outage of the
+    /// masters, from whose end the time counts.
     async fn die(&self, kind: u64) -> Result<(), String> {
         self.isolate(Who::Client(0));
-        let (died, far) = (Instant::now(), partition_of(self.c, self.bases[self.bases.len() - 1])?.id);
+        let (mut died, far) = (Instant::now(), partition_of(self.c, self.bases[self.bases.len() - 1])?.id);
         if self.takes_over(5 + self.rng.below(40)).await? {
             return Err("the holder is evicted early".into());
         }
@@ -131,9 +141,18 @@ impl Rivals<'_> {
         match kind {
             0 => {}
             1 => self.c.kill(leader, None),
-            _ => self.c.masters.delay_orders(far, 30_000 + 60_000 - died.elapsed().as_millis() as u64),
+            2 => self.c.masters.delay_orders(far, 30_000 + 60_000 - died.elapsed().as_millis() as u64),
+            _ => {
+                self.isolate(Who::Master);
+                if self.takes_over(PAUSE_S).await? {
+                    return Err("the holder has lost its lock without the masters".into());
+                }
+                self.c.net.heal();
+                self.isolate(Who::Client(0));
+                died = Instant::now();
+            }
         }
-        let limit_s = if kind == 2 { 150 } else { 75 };
+        let limit_s = [70, 75, 150, 70][kind as usize];
         if !self.takes_over(limit_s - died.elapsed().as_secs()).await? {
             return Err(format!("the standby still waits after {limit_s} s, with a fault of kind {kind}"));
         }

@@ -1,4 +1,4 @@
-//! Metanodes that are sick and not dead while replicas move, and disks that do not belong where they are.
+//! Metanodes that are degraded but not dead while replicas move, and disks that do not belong where they are.
 
 use crate::sim::{
     disks::flip_a_bit,
@@ -44,8 +44,8 @@ pub fn sicken(cluster: &MoveCluster, rng: &SimRng, n: usize) {
             }
         }
         5 => {
-            cluster.raft.deafen(cluster.id(n));
-            cluster.net.deafen(Who::Node(n));
+            cluster.raft.block_inbound(cluster.id(n));
+            cluster.net.block_inbound(Who::Node(n));
         }
         _ => {
             cluster.raft.mute(cluster.id(n));

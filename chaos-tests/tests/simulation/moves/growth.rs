@@ -20,12 +20,12 @@ const PAUSE_MS: u64 = 4_000;
 /// Between two attempts to reach a leader.
 const AGAIN_MS: u64 = 200;
 
-/// Sends an order to each metanode in turn until one executes it.
-pub(super) async fn order_leader(cluster: &MoveCluster, call: NodeCall) -> NodeReply {
+/// Sends a command to each metanode in turn until one executes it.
+pub(super) async fn command_leader(cluster: &MoveCluster, call: NodeCall) -> NodeReply {
     loop {
         for n in 0..NODES {
             let Some(live) = cluster.net.nodes.live(n) else { continue };
-            if let Some(Ok(reply)) = live.life.run_until_cancelled(cluster.order(n, call.clone())).await {
+            if let Some(Ok(reply)) = live.life.run_until_cancelled(cluster.command(n, call.clone())).await {
                 return reply;
             }
         }
@@ -43,9 +43,9 @@ async fn fsck(cluster: &MoveCluster) -> Result<(), String> {
                 check.take_map(&map.ok_or("the volume has no map")?);
             }
             CheckStep::Pause => pause_ms(AGAIN_MS).await,
-            CheckStep::Ask(partition, question) => {
-                match order_leader(cluster, NodeCall::Check(partition, question)).await {
-                    NodeReply::Checked(answer) => check.take(answer).map_err(|e| format!("fsck: {e:?}"))?,
+            CheckStep::Ask(partition, query) => {
+                match command_leader(cluster, NodeCall::Check(partition, query)).await {
+                    NodeReply::Checked(reply) => check.take(reply).map_err(|e| format!("fsck: {e:?}"))?,
                     other => return Err(format!("fsck was answered {other:?}")),
                 }
             }
@@ -68,7 +68,7 @@ pub async fn beside(
         pause_ms(FIRST_MS).await;
         for partitions in PARTITIONS + 1..=PARTITIONS + GAINED {
             pause_ms(rng.below(PAUSE_MS)).await;
-            // The next request makes up for one that no master answers.
+            // The next request makes up for one that no master replies to.
             let _ = cluster.masters.ask(MasterCall::SetPartitions(VOLUME.into(), partitions as u32)).await;
         }
         std::future::pending().await

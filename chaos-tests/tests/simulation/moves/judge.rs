@@ -99,7 +99,7 @@ fn wrong_on_paper(cluster: &MoveCluster, s: &ClusterState) -> Option<String> {
 /// The members of a group, from its leader.
 async fn members(cluster: &MoveCluster, partition: PartitionId) -> Option<GroupMembers> {
     for n in 0..NODES {
-        if let Ok(NodeReply::Members(members)) = cluster.order(n, NodeCall::Members(partition)).await {
+        if let Ok(NodeReply::Members(members)) = cluster.command(n, NodeCall::Members(partition)).await {
             return Some(members);
         }
     }
@@ -119,7 +119,7 @@ pub async fn agree(cluster: &MoveCluster, volume: &str) -> Result<(), String> {
             let mut digests = BTreeSet::new();
             for (_, node) in &p.members {
                 let n = cluster.machine(*node).ok_or("a member's node is gone")?;
-                match cluster.order(n, NodeCall::Digest(p.id)).await {
+                match cluster.command(n, NodeCall::Digest(p.id)).await {
                     Ok(NodeReply::Digest(at, digest)) => {
                         digests.insert((at, digest));
                     }

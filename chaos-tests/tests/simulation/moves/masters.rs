@@ -1,6 +1,6 @@
 //! Two real masters on a log that loses nothing. One of them leads. The other one may not know yet that it was deposed:
-//! it sees an old state, and no command of it is taken. Orders of both may be on their way for long. A new master
-//! may take the place of one: it has the log, and nothing of what the old one had heard or begun.
+//! it sees an old state, and no command of it is taken. Commands from both to metanodes may be in flight for long. A
+//! new master may take the place of one: it has the log, and nothing of what the old one had learned or begun.
 
 use crate::sim::{
     env::{SimClock, SimRng, pause_ms},
@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use fusefs_cluster_state::{Applied, ClusterCommand, ClusterState};
 use fusefs_master::{
     Core, MasterSettings, Outside, Unreachable,
-    log::{Leadership, Log, LogError},
+    replication::log::{Leadership, Log, LogError},
 };
 use fusefs_types::{
     FsError, Token,
@@ -36,15 +36,15 @@ use tokio_util::sync::CancellationToken;
 pub const MASTERS: [&str; 2] = ["master0:1", "master1:1"];
 /// Time without a heartbeat after which replicas are made anew.
 pub const GRACE_MS: u64 = 4_000;
-/// Longest way of an order to change members; a master gives up long before that.
+/// Longest time in flight of a command to change members; a master gives up long before that.
 const LATE_MS: u64 = 10_000;
-/// One in so many of these orders takes long.
+/// One in so many of these commands takes long.
 const LATE_ONE_IN: u64 = 6;
 /// A deposed master learns that its command is not taken after this time.
 const VAIN_MS: u64 = 2_000;
-/// A wire that is cut breaks a call after this time.
+/// A call on a broken link fails after this time.
 const BROKEN_MS: u64 = 1_000;
-/// Longest wait for the answer to a call of ours.
+/// Longest wait for the reply to a call of ours.
 const DEADLINE_MS: u32 = 5_000;
 /// How often a call of ours is made.
 const TRIES: usize = 30;
@@ -113,7 +113,7 @@ pub struct MasterPair {
     logs: Vec<Arc<OwnLog>>,
     /// With what ends their processes. Empty at first, and after the end.
     cores: Mutex<BTreeMap<usize, (Arc<Core>, CancellationToken)>>,
-    /// All orders to join and to change members, as they were sent.
+    /// All commands to join and to change members, as they were sent.
     orders: Mutex<Vec<(String, Envelope, NodeCall)>>,
     /// A partition that no command reaches until then.
     delayed: Mutex<Option<(fusefs_types::PartitionId, Instant)>>,
@@ -122,9 +122,9 @@ pub struct MasterPair {
     rng: Arc<SimRng>,
 }
 
-/// Whether the order is one of a move.
+/// Whether the command belongs to a move.
 fn is_of_a_move(call: &NodeCall) -> bool {
-    matches!(call, NodeCall::JoinReplica(_) | NodeCall::ChangeMembers(..) | NodeCall::HandOver(..))
+    matches!(call, NodeCall::JoinReplica(_) | NodeCall::ChangeMembers(..) | NodeCall::TransferLeader(..))
 }
 
 impl MasterPair {
@@ -223,22 +223,27 @@ impl MasterPair {
 
     /// Makes a call as a command line does: again, until a master has decided.
     pub async fn ask(&self, call: MasterCall) -> Result<MasterReply, MasterRefusal> {
-        let mut last = MasterRefusal { error: FsError::Unavailable, message: "no master answers".into(), leader: None };
+        let mut last = MasterRefusal {
+            error: FsError::Unavailable,
+            message: "no master answers".into(),
+            leader: None,
+            cause: None,
+        };
         for addr in MASTERS.iter().cycle().take(TRIES) {
             let envelope = Envelope { deadline_ms: DEADLINE_MS, ..Envelope::default() };
-            match self.answer(addr, envelope, call.clone()).await {
+            match self.reply(addr, envelope, call.clone()).await {
                 Err(refusal) if refusal.error.is_retryable() => last = refusal,
                 // An earlier attempt did it, or the masters by themselves.
                 Err(refusal) if refusal.error == FsError::NotFound && call.is(CallKind::Removal) => {
                     return Ok(MasterReply::Ok);
                 }
-                answer => return answer,
+                reply => return reply,
             }
         }
         Err(last)
     }
 
-    /// Each order to join or to change members arrives once more, everywhere where it was sent to. Returns how many.
+    /// Each command to join or to change members arrives once more, everywhere it was sent. Returns how many.
     pub async fn repeat_orders(&self) -> usize {
         let orders = std::mem::take(&mut *lock(&self.orders));
         for (addr, envelope, call) in orders.iter().cloned() {
@@ -256,7 +261,7 @@ impl MasterPair {
         lock(&self.cores).clear();
     }
 
-    /// The answer of a master; None = there is none at this address, or it has ended meanwhile.
+    /// The reply of a master; None = there is none at this address, or it has ended meanwhile.
     async fn call(
         &self,
         addr: &str,
@@ -272,8 +277,13 @@ impl MasterPair {
 
 #[async_trait]
 impl RealMasters for MasterPair {
-    async fn answer(&self, addr: &str, envelope: Envelope, call: MasterCall) -> Result<MasterReply, MasterRefusal> {
-        let gone = || MasterRefusal { error: FsError::Unavailable, message: "no such master".into(), leader: None };
+    async fn reply(&self, addr: &str, envelope: Envelope, call: MasterCall) -> Result<MasterReply, MasterRefusal> {
+        let gone = || MasterRefusal {
+            error: FsError::Unavailable,
+            message: "no such master".into(),
+            leader: None,
+            cause: None,
+        };
         self.call(addr, envelope, call, 0).await.ok_or_else(gone)?
     }
 }
@@ -301,7 +311,7 @@ impl Outside for MasterPair {
         }
         let mut way_ms = 1 + self.rng.below(4);
         if is_of_a_move(&call) {
-            if !matches!(call, NodeCall::HandOver(..)) {
+            if !matches!(call, NodeCall::TransferLeader(..)) {
                 lock(&self.orders).push((addr.to_owned(), envelope.clone(), call.clone()));
             }
             if self.rng.below(LATE_ONE_IN) == 0 {
@@ -310,15 +320,15 @@ impl Outside for MasterPair {
             }
         }
         let (net, to) = (self.net.clone(), who(addr));
-        // The order arrives, whether the master still waits for the answer or not.
+        // The command arrives, whether the master still waits for the reply or not.
         let sent = tokio::spawn(async move {
             pause_ms(way_ms).await;
             let Who::Node(node) = to else { return None };
             let live = net.nodes.live(node)?;
             tokio::select! {
                 biased;
-                () = live.life.cancelled() => None, // a dead process answers nothing
-                answer = live.core.call(envelope, call) => Some(answer),
+                () = live.life.cancelled() => None, // a dead process does not reply
+                reply = live.core.call(envelope, call) => Some(reply),
             }
         });
         sent.await.ok().flatten().ok_or_else(gone)

@@ -1,7 +1,7 @@
 //! Replicas that move. Two real masters repair, drain, raise and lower what five real metanodes have, while disks are
-//! lost, old and foreign ones come, metanodes are sick or stay away, leaders hand over, and masters are replaced, or
-//! deposed without knowing it. Clients work all the time, one of them with file data. What they see must be
-//! linearizable. At the end each partition has its replicas, equal ones, and nothing else is left anywhere.
+//! lost, old and foreign ones come, metanodes are degraded or stay away, leadership is transferred, and masters are
+//! replaced, or deposed without knowing it. Clients work all the time, one of them with file data. What they see must
+//! be linearizable. At the end each partition has its replicas, equal ones, and nothing else is left anywhere.
 //!
 //! A seed costs what its simulated time costs. So most have one round, and all times are short.
 
@@ -25,7 +25,7 @@ use crate::sim::{
     work::{Book, SimClient},
 };
 use cluster::{MoveCluster, NODES, NodeDisk, REPLICAS, VOLUME};
-use fusefs_metanode::Planted;
+use fusefs_metanode::Injected;
 use fusefs_types::{
     NodeId, PartitionId, SessionId,
     cluster::{MasterCall, MasterRefusal},
@@ -62,7 +62,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(3);
 const CUT_MS: u64 = 6_000;
 /// How long the masters may take until all is in order, with new elections and targets that died.
 const HEALED_MS: u64 = 240_000;
-/// How long all may take to be in order after orders that came again: replicas may have handed over.
+/// How long all may take to be in order after repeated commands: replicas may have transferred leadership.
 const AGAIN_MS: u64 = 30_000;
 
 /// What makes replicas move. Each has happened at least once in the test's seeds.
@@ -76,14 +76,14 @@ pub const MOVES: [&str; 6] = [
 ];
 
 /// Plays one seed. `with_points`: backups and snapshots are made all the time, and are checked at the end. With
-/// [`Planted::files_apart`] the volume also gains partitions.
-pub async fn play(seed: u64, planted: Planted, with_points: bool) -> Result<SimOutcome, String> {
-    let cluster = MoveCluster::new(seed, planted).await?;
+/// [`Injected::files_apart`] the volume also gains partitions.
+pub async fn play(seed: u64, injected: Injected, with_points: bool) -> Result<SimOutcome, String> {
+    let cluster = MoveCluster::new(seed, injected).await?;
     let (begun, story) = (Instant::now(), Story { rng: SimRng::new(seed ^ 0x5707), cluster: cluster.clone() });
     // It is too large for several copies on the stack.
-    let history = Box::pin(story.history(seed, with_points, planted.files_apart));
+    let history = Box::pin(story.history(seed, with_points, injected.files_apart));
     let history =
-        async { if planted.files_apart { growth::beside(&cluster, seed, history).await } else { history.await } };
+        async { if injected.files_apart { growth::beside(&cluster, seed, history).await } else { history.await } };
     let result = if with_points { points::beside(&cluster, seed, history).await } else { history.await };
     cluster.end();
     cluster.net.counts.more("simulated seconds", begun.elapsed().as_secs());
@@ -194,7 +194,7 @@ impl Story {
             pause_ms(self.rng.below(PAUSE_MS)).await;
         }
         let begun = self.begin().await?;
-        // Some partitions hear of it only when they have other replicas.
+        // Some partitions learn of it only when they have other replicas.
         let revokes = async {
             let Some(session) = ended else { return Ok(()) };
             self.ask(MasterCall::RevokeSession(session)).await
@@ -320,7 +320,7 @@ impl Story {
                 cluster.net.counts.add("leaders asked to hand over");
                 let partition = PartitionId(1 + self.rng.below(PARTITIONS));
                 // It may have no leader now, or no other replica that is fit.
-                let asked = self.ask(MasterCall::HandOver(partition, String::new()));
+                let asked = self.ask(MasterCall::TransferLeader(partition, String::new()));
                 let _ = tokio::time::timeout(HAND_OVER_MAX, asked).await;
             }
         }

@@ -35,7 +35,6 @@ pub async fn beside(
 ) -> Result<u64, String> {
     let store = open_whole(&cluster.record, &Default::default()).map_err(|e| e.to_string())?;
     claim_marker(&*store, CLUSTER).await.map_err(|e| e.to_string())?;
-    ask(cluster, MasterCall::SetBackup(VOLUME.into(), Some(SCHEDULE_S.0), Some(SCHEDULE_S.1))).await?;
     let mut made = Vec::new();
     let trace = tokio::select! {
         biased;
@@ -67,7 +66,13 @@ async fn ask(cluster: &MoveCluster, call: MasterCall) -> Result<(), String> {
 /// `made` gets the snapshots that were acknowledged and whose deletion was not asked for.
 async fn take_snapshots(cluster: &MoveCluster, seed: u64, made: &mut Vec<String>) {
     let rng = SimRng::new(seed ^ 0x5a4b);
+    let mut is_scheduled = false;
     for n in 0_u64.. {
+        // With an even seed the first point is a snapshot, so that one with whole images is checked.
+        if !is_scheduled && (n > 0 || seed % 2 == 1) {
+            let schedule = MasterCall::SetBackup(VOLUME.into(), Some(SCHEDULE_S.0), Some(SCHEDULE_S.1));
+            is_scheduled = ask(cluster, schedule).await.is_ok();
+        }
         pause_ms(rng.below(PAUSE_MS)).await;
         let name = format!("snapshot-{n}");
         if ask(cluster, MasterCall::CreateSnapshot(VOLUME.into(), name.clone(), true)).await.is_ok() {

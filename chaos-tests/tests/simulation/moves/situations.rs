@@ -15,7 +15,7 @@ use crate::sim::{
 };
 use fusefs_cluster_state::record::Partition;
 use fusefs_meta_client::MetaClient;
-use fusefs_metanode::Planted;
+use fusefs_metanode::Injected;
 use fusefs_types::{
     FsError, Ino, NodeId, PartitionId, ReplicaId,
     cluster::{GroupMembers, MasterCall, Member, MemberChange, NodeCall, NodeReply, ReplicaSpec, StoreCredentials},
@@ -35,7 +35,7 @@ pub enum Situation {
     ShortLog,
     /// A metanode that was removed comes back with its disk.
     RemovedReturns,
-    /// An order to join comes again after its replica was destroyed.
+    /// A command to join comes again after its replica was destroyed.
     LateJoin,
 }
 
@@ -45,7 +45,7 @@ const SETTLED_MS: u64 = 240_000;
 const LOOK_MS: u64 = 50;
 /// Tries of a write that is sent to one metanode.
 const TRIES: usize = 200;
-/// Number of a replica that the masters have not ordered.
+/// Number of a replica that the masters have not requested.
 const STRANGER: ReplicaId = ReplicaId(1_000);
 /// Time for a new replica without a vote to get the log, and for a refused metanode to end.
 const SOON_MS: u64 = 10_000;
@@ -53,8 +53,8 @@ const SOON_MS: u64 = 10_000;
 const ELECTION: Duration = Duration::from_secs(20);
 
 /// Plays one seed of a situation.
-pub async fn play(seed: u64, situation: Situation, planted: Planted) -> Result<SimOutcome, String> {
-    let cluster = MoveCluster::new(seed, planted).await?;
+pub async fn play(seed: u64, situation: Situation, injected: Injected) -> Result<SimOutcome, String> {
+    let cluster = MoveCluster::new(seed, injected).await?;
     let result = match situation {
         Situation::LoneVoter => lone_voter(&cluster, seed).await,
         Situation::CutWithLearner => cut_with_learner(&cluster, seed).await,
@@ -84,7 +84,7 @@ pub(super) fn partition_of(cluster: &MoveCluster, base: Ino) -> Result<Partition
     cluster.masters.view(|s| s.partitions().find(owns).cloned()).ok_or_else(|| "a directory without partition".into())
 }
 
-/// What a client sends a metanode past its own routes: the answer is here the moment it is given.
+/// What a client sends a metanode past its own routes: the reply arrives the moment it is given.
 pub(super) fn envelope(client: &MetaClient) -> Envelope {
     let grant = client.grant();
     Envelope {
@@ -117,7 +117,7 @@ async fn create_at(c: &MoveCluster, client: &MetaClient, at: &[usize], base: Ino
     Err(format!("no metanode of {at:?} creates {text}: {last:?}"))
 }
 
-/// The only voter that remains has no other disk to rely on, whatever its group was founded with.
+/// The only voter that remains has no other disk to rely on, whatever its group was bootstrapped with.
 async fn lone_voter(c: &Arc<MoveCluster>, seed: u64) -> Result<(), String> {
     let (client, bases) = work(c, seed).await?;
     ask(c, MasterCall::SetReplicas(VOLUME.into(), 1)).await?;
@@ -140,7 +140,7 @@ async fn lone_voter(c: &Arc<MoveCluster>, seed: u64) -> Result<(), String> {
 async fn leader(c: &MoveCluster, p: &Partition) -> Result<(usize, GroupMembers), String> {
     for _ in 0..TRIES {
         for n in p.members.iter().filter_map(|(_, node)| c.machine(*node)) {
-            if let Ok(NodeReply::Members(now)) = c.order(n, NodeCall::Members(p.id)).await {
+            if let Ok(NodeReply::Members(now)) = c.command(n, NodeCall::Members(p.id)).await {
                 return Ok((n, now));
             }
         }
@@ -149,7 +149,7 @@ async fn leader(c: &MoveCluster, p: &Partition) -> Result<(usize, GroupMembers),
     Err(format!("partition {} has no leader", p.id))
 }
 
-/// A metanode without a replica of the partition, a new member there, and the order that has it join.
+/// A metanode without a replica of the partition, a new member there, and the command that has it join.
 fn stranger(c: &MoveCluster, p: &Partition) -> Result<(usize, Member, NodeCall), String> {
     let free = (0..NODES).find(|n| p.members.iter().all(|(_, node)| *node != c.id(*n))).ok_or("no metanode is free")?;
     let member = Member { replica: STRANGER, node: c.id(free), addr: addr(free) };
@@ -174,12 +174,12 @@ fn stranger(c: &MoveCluster, p: &Partition) -> Result<(usize, Member, NodeCall),
 /// Gives a partition a replica without a vote, on a metanode that has none. Returns the leader's and that one.
 async fn with_learner(c: &Arc<MoveCluster>, p: &Partition) -> Result<(usize, usize), String> {
     let (free, learner, join) = stranger(c, p)?;
-    let joined = c.order(free, join).await;
+    let joined = c.command(free, join).await;
     joined.map_err(|r: Refusal| format!("the order to join was refused: {:?}", r.error))?;
     for _ in 0..TRIES {
         let (old, now) = leader(c, p).await?;
         let add = NodeCall::ChangeMembers(p.id, now.at, MemberChange::AddLearner(learner.clone()));
-        if c.order(old, add).await.is_ok() {
+        if c.command(old, add).await.is_ok() {
             pause_ms(SOON_MS).await;
             return Ok((leader(c, p).await?.0, free));
         }
@@ -188,7 +188,7 @@ async fn with_learner(c: &Arc<MoveCluster>, p: &Partition) -> Result<(usize, usi
     Err("the replica without a vote is not taken".into())
 }
 
-/// A leader that only a replica without a vote hears has no lease: it must not answer reads by itself.
+/// A leader that reaches only a replica without a vote has no lease: it must not serve reads by itself.
 async fn cut_with_learner(c: &Arc<MoveCluster>, seed: u64) -> Result<(), String> {
     let (client, bases) = work(c, seed).await?;
     let base = bases.first().copied().ok_or("no directory")?;
@@ -205,7 +205,7 @@ async fn cut_with_learner(c: &Arc<MoveCluster>, seed: u64) -> Result<(), String>
     let core = c.net.nodes.live(old).ok_or("the leader is down")?.core;
     let look = || {
         let read = Read::Lookup { parent: base, name: name("news"), lease: false };
-        // Without a lease the answer takes a round to the others, which does not end.
+        // Without a lease the reply takes a round to the others, which does not end.
         timeout(Duration::from_millis(LOOK_MS), core.serve_read(envelope(&client), p.id, read))
     };
     let written = create_at(c, &client, &others, base, "news");
@@ -232,7 +232,7 @@ async fn cut_with_learner(c: &Arc<MoveCluster>, seed: u64) -> Result<(), String>
     }
 }
 
-/// A replica that joins founds nothing. It begins with a checkpoint, also where the log has its first entry.
+/// A replica that joins bootstraps nothing. It begins with a checkpoint, also where the log has its first entry.
 async fn short_log(c: &Arc<MoveCluster>) -> Result<(), String> {
     judge::settle(c, SETTLED_MS).await?;
     ask(c, MasterCall::DrainNode(c.id(0).to_string(), true)).await?;
@@ -278,15 +278,15 @@ async fn late_join(c: &Arc<MoveCluster>, seed: u64) -> Result<(), String> {
         let group = c.net.nodes.live(n).and_then(|live| live.core.host().group(p.id));
         group.is_some_and(|group| group.spec().replica == member.replica)
     };
-    let first = c.order(n, join.clone()).await;
+    let first = c.command(n, join.clone()).await;
     if !runs() {
         return Err(format!("the first order to join makes no replica: {first:?}"));
     }
-    let destroyed = c.order(n, NodeCall::DestroyReplica(p.id, member.replica, member.node)).await;
+    let destroyed = c.command(n, NodeCall::DestroyReplica(p.id, member.replica, member.node)).await;
     destroyed.map_err(|r: Refusal| format!("the order to destroy was refused: {:?}", r.error))?;
     c.kill(n, Some(seed));
     c.boot(n).await?;
-    let again = c.order(n, join).await;
+    let again = c.command(n, join).await;
     if runs() {
         return Err(format!("a late order made a destroyed replica anew: {again:?}"));
     }

@@ -2,7 +2,7 @@
 
 use super::{
     cluster::{MoveCluster, VOLUME},
-    growth::order_leader,
+    growth::command_leader,
 };
 use crate::sim::{
     env::{SimRng, pause_ms},
@@ -25,25 +25,25 @@ const PAUSE_MS: u64 = 2_000;
 const LOOKS: u64 = 120;
 const LOOK_MS: u64 = 500;
 
-/// See the module.
+/// A client that works in a directory with a quota.
 pub struct Tenant {
     pub worker: SimClient,
-    top: Ino,
-    /// Names in `top`.
+    root_dir: Ino,
+    /// Names in `root_dir`.
     names: Vec<String>,
 }
 
 impl Tenant {
     /// Makes the directory, and gives it a quota.
     pub async fn new(cluster: &MoveCluster, mut worker: SimClient) -> Result<Tenant, String> {
-        let top = match worker.write_unshared(create(Ino::ROOT, "tenant", NewNode::Directory)).await {
+        let root_dir = match worker.write_unshared(create(Ino::ROOT, "tenant", NewNode::Directory)).await {
             Ok(WriteReply::Created { attr, .. }) => attr.ino,
             odd => return Err(format!("mkdir answered {odd:?}")),
         };
-        let tenant = Tenant { worker, top, names: Vec::new() };
-        order(cluster, Ino::ROOT, QuotaStep::Limit { top, limit: Some(LIMIT) }).await?;
+        let tenant = Tenant { worker, root_dir, names: Vec::new() };
+        command(cluster, Ino::ROOT, QuotaStep::Limit { root_dir, limit: Some(LIMIT) }).await?;
         let project = tenant.quota_when(|_| true).await?.project;
-        order(cluster, top, QuotaStep::Top { top, project }).await?;
+        command(cluster, root_dir, QuotaStep::RootDir { root_dir, project }).await?;
         Ok(tenant)
     }
 
@@ -52,10 +52,10 @@ impl Tenant {
         for number in (0_u64..).take_while(|_| !over.is_cancelled()) {
             let write = if number % 4 == 3 {
                 let name = self.names.swap_remove(rng.below(self.names.len() as u64) as usize);
-                unlink(self.top, &name, false)
+                unlink(self.root_dir, &name, false)
             } else {
                 self.names.push(format!("f{number}"));
-                create(self.top, &format!("f{number}"), NewNode::File)
+                create(self.root_dir, &format!("f{number}"), NewNode::File)
             };
             self.worker.write_unshared(write).await.map_err(|e| format!("an operation under a quota: {e:?}"))?;
             over.run_until_cancelled(pause_ms(rng.below(PAUSE_MS))).await;
@@ -77,7 +77,7 @@ impl Tenant {
         let mut last = None;
         for _ in 0..LOOKS {
             if let Ok(ReadReply::Quotas(trees)) = self.worker.meta.read(Read::Quotas { project: 0 }).await {
-                last = trees.into_iter().find(|tree| tree.top == self.top);
+                last = trees.into_iter().find(|tree| tree.root_dir == self.root_dir);
             }
             match last {
                 Some(quota) if is_right(&quota) => return Ok(quota),
@@ -88,11 +88,11 @@ impl Tenant {
     }
 }
 
-async fn order(cluster: &MoveCluster, ino: Ino, step: QuotaStep) -> Result<(), String> {
+async fn command(cluster: &MoveCluster, ino: Ino, step: QuotaStep) -> Result<(), String> {
     let owner = cluster.masters.view(|s| {
         let mut partitions = s.live_volume(VOLUME)?.partitions.iter().filter_map(|id| s.partition(*id));
         partitions.find(|p| p.ranges.iter().any(|range| range.contains(ino.into()))).map(|p| p.id)
     });
-    order_leader(cluster, NodeCall::Command(owner.ok_or("no partition has the inode")?, Internal::Quota(step))).await;
+    command_leader(cluster, NodeCall::Command(owner.ok_or("no partition has the inode")?, Internal::Quota(step))).await;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Compares the directories with what the clients were told. Only claims compete for a name, so the acknowledged
+//! Compares the directories with the replies that clients got. Only claims compete for a name, so the acknowledged
 //! changes give the same names in any order that keeps each client's own, and no search is needed.
 
 use crate::sim::{

@@ -79,7 +79,7 @@ impl Workload {
     }
 
     /// Works until it has all its directories for itself, and takes [`CONTESTED`] without a round trip. The newest
-    /// inode is then that lock, of which the partition has not heard.
+    /// inode is then that lock, which the partition has not received.
     pub async fn burst(&mut self) -> Result<NewestInode, String> {
         for dir in self.dirs.clone() {
             for _ in 0..BURST_MAX {

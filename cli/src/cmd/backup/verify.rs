@@ -1,204 +1,35 @@
-//! `fusefs backup verify`: loads the images of each restore point, and looks for every object that they need.
+//! `fusefs backup verify`.
 
-use super::{
-    DAMAGED,
-    imported::SourceCheck,
-    needs::{listed, needed, shortage},
-    source::BackupBucket,
-};
-use crate::{
-    args::BackupSourceArgs, cluster::ClusterClient, cmd::points::expect_backups, out::plain, progress::Progress,
-    show::json,
-};
-use anyhow::{Result, ensure};
-use fusefs_data_path::coding::Keyring;
-use fusefs_master::{
-    catalogs::{Family, RestorePoint, StoredFamily},
-    keyrings,
-};
-use fusefs_types::{
-    FamilyId,
-    backup::VolumeBackups,
-    cluster::{MasterCall, point_call::PointCall},
-};
+use super::{DAMAGED, source};
+use crate::{args::BackupSourceArgs, out::plain, show::json};
+use anyhow::Result;
+use fusefs_admin::backup::{PointVerdict, verify};
 use serde_json::{Value, json as j};
-use std::{
-    collections::{BTreeMap, btree_map::Entry},
-    process::ExitCode,
-};
-
-/// What a check has found of one point, or of a catalog that cannot be read.
-#[derive(Debug)]
-pub struct PointVerdict {
-    /// Name of the volume; empty for a catalog.
-    pub volume: String,
-    /// Number of the point.
-    pub point: Option<u64>,
-    /// Empty = it can be restored.
-    pub problems: Vec<String>,
-    /// If it cannot: the newest earlier point that can.
-    pub before: Option<u64>,
-    /// Bytes that only sources have.
-    pub external_bytes: u64,
-}
-
-impl PointVerdict {
-    /// As JSON.
-    pub fn value(&self) -> Value {
-        j!({"volume": self.volume, "point": self.point, "problems": self.problems, "sound_before": self.before,
-            "external_bytes": self.external_bytes})
-    }
-
-    fn line(&self) -> String {
-        let Some(point) = self.point else { return self.problems.join("; ") };
-        let verdict =
-            if self.problems.is_empty() { "ok".into() } else { format!("DAMAGED: {}", self.problems.join("; ")) };
-        let offer = self.before.map(|before| format!("; the point before it, {}@{before}, is sound", self.volume));
-        let needs = (self.external_bytes > 0)
-            .then(|| format!("; it depends on its source for {}", crate::show::bytes(self.external_bytes)));
-        format!("{}@{point}: {verdict}{}{}", self.volume, needs.unwrap_or_default(), offer.unwrap_or_default())
-    }
-}
+use std::process::ExitCode;
 
 pub(super) async fn run(a: &BackupSourceArgs) -> Result<ExitCode> {
-    let (only, mut verdicts) = (a.volume.as_deref(), Vec::new());
-    a.bucket.check(a.url.is_some())?;
-    match &a.url {
-        Some(url) => {
-            let bucket = BackupBucket::named(url, &a.bucket).await?;
-            for stored in bucket.families(None).await? {
-                verdicts.extend(check_family(None, &bucket, &stored, only).await?.0);
-            }
-        }
-        None => verdicts = check_cluster(&ClusterClient::new(&a.cluster)?, only).await?,
-    }
-    ensure!(!verdicts.is_empty(), "there is no restore point to verify");
+    let verdicts = verify(&source(a.url.as_deref(), &a.bucket, &a.cluster).await?, a.volume.as_deref()).await?;
     let damaged = verdicts.iter().filter(|verdict| !verdict.problems.is_empty()).count();
     if a.output.json {
-        json(&verdicts.iter().map(PointVerdict::value).collect::<Vec<_>>())?;
+        json(&verdicts.iter().map(value).collect::<Vec<_>>())?;
     } else {
-        verdicts.iter().for_each(|verdict| println!("{}", plain(&verdict.line())));
+        verdicts.iter().for_each(|verdict| println!("{}", plain(&line(verdict))));
         println!("{} checked, {damaged} damaged", verdicts.len());
     }
     Ok(if damaged == 0 { ExitCode::SUCCESS } else { ExitCode::from(DAMAGED) })
 }
 
-fn catalog_verdict(volume: &str, trouble: String) -> PointVerdict {
-    PointVerdict { volume: volume.to_owned(), point: None, problems: vec![trouble], before: None, external_bytes: 0 }
+/// For scripts.
+pub(in crate::cmd) fn value(v: &PointVerdict) -> Value {
+    j!({"volume": v.volume, "point": v.point, "problems": v.problems, "sound_before": v.before,
+        "external_bytes": v.external_bytes})
 }
 
-/// Also compares the catalogs with the masters' volumes, and has the masters replace what is damaged.
-async fn check_cluster(cluster: &ClusterClient, only: Option<&str>) -> Result<Vec<PointVerdict>> {
-    let (mut volumes, mut verdicts) = (expect_backups(cluster.call(MasterCall::ListBackups).await?)?, Vec::new());
-    volumes.retain(|v| !v.points.is_empty() && only.is_none_or(|name| name == v.name));
-    for bucket in BackupBucket::of_volumes(cluster, &volumes).await? {
-        let bucket = match bucket {
-            Ok(bucket) => bucket,
-            Err(error) => {
-                verdicts.push(catalog_verdict("", format!("{error:#}")));
-                continue;
-            }
-        };
-        verdicts.extend(key_trouble(&bucket).await?.map(|trouble| catalog_verdict("", trouble)));
-        let (found, mut reports) = (bucket.families(None).await?, BTreeMap::<FamilyId, (Vec<u64>, bool)>::new());
-        let later = expect_backups(cluster.call(MasterCall::ListBackups).await?)?;
-        for stored in &found {
-            let (checked, unloadable) = check_family(Some(cluster), &bucket, stored, only).await?;
-            if only.is_none() || !unloadable.is_empty() || stored.damage.is_some() {
-                reports.insert(stored.id(), (unloadable, stored.damage.is_some()));
-            }
-            verdicts.extend(checked);
-        }
-        for v in volumes.iter().filter(|v| v.store == bucket.record.id && lacks_catalog(v, &found, &later)) {
-            verdicts.push(catalog_verdict(&v.name, format!("the newest catalog of volume {} is missing", v.name)));
-            reports.entry(v.family).or_default().1 = true;
-        }
-        for (family, (points, catalog)) in reports {
-            let is_damaged = catalog || !points.is_empty();
-            match cluster.call(MasterCall::Points(PointCall::Report(family, points, catalog))).await {
-                Ok(_) if is_damaged => {
-                    eprintln!("the masters are told; new restore points will not use what is damaged")
-                }
-                Err(error) if is_damaged => eprintln!("warning: the masters were not told of the damage: {error}"),
-                _ => {}
-            }
-        }
-    }
-    Ok(verdicts)
-}
-
-/// Why bucket and key file would not open a store whose key the masters have in memory.
-pub(super) async fn key_trouble(bucket: &BackupBucket) -> Result<Option<String>> {
-    let (name, coding) = (&bucket.record.name, bucket.record.coding());
-    if coding.is_plain() {
-        return Ok(None);
-    }
-    if let Some(failed) = bucket.record.probe.iter().find(|check| check.name == keyrings::KEY_CHECK && !check.ok) {
-        return Ok(Some(format!("store {name}: {}", failed.detail)));
-    }
-    let (logged, copies) = (Keyring::decode(&coding.keyring)?, keyrings::list(&*bucket.whole).await?);
-    let mut rings = copies.iter().flat_map(|(_, ring)| ring);
-    let is_there = rings.any(|ring| ring.is_like(&logged) && ring.sequence >= logged.sequence);
-    Ok((!is_there).then(|| format!("store {name} has lost its keyring; write it again: fusefs store probe {name}")))
-}
-
-/// Whether the store lacks a point that the masters had both before and after it was read.
-fn lacks_catalog(v: &VolumeBackups, found: &[StoredFamily], later: &[VolumeBackups]) -> bool {
-    let stored = found.iter().flat_map(|stored| &stored.family).find(|family| family.id == v.family);
-    let kept = later.iter().filter(|other| other.family == v.family).flat_map(|other| &other.points);
-    kept.filter(|point| v.points.contains(point)).any(|point| stored.and_then(|f| f.point(point.number)).is_none())
-}
-
-/// The points of a family by branch, with the volume's name; only those of `only`.
-fn points<'a>(family: &'a Family, only: Option<&'a str>) -> impl Iterator<Item = (&'a str, u64, &'a RestorePoint)> {
-    let branches = family.branches.values().filter(move |branch| only.is_none_or(|name| name == branch.spec.name));
-    branches.flat_map(move |branch| {
-        let numbers = branch.base.filter(|_| branch.points.is_empty()).into_iter().chain(branch.points.keys().copied());
-        numbers.filter_map(move |number| Some((branch.spec.name.as_str(), number, family.point(number)?)))
-    })
-}
-
-/// Also returns the points whose images cannot be loaded.
-async fn check_family(
-    cluster: Option<&ClusterClient>,
-    bucket: &BackupBucket,
-    stored: &StoredFamily,
-    only: Option<&str>,
-) -> Result<(Vec<PointVerdict>, Vec<u64>)> {
-    let mut found = Vec::from_iter(stored.trouble().map(|trouble| catalog_verdict("", trouble)));
-    let Some(family) = stored.family.as_ref().filter(|family| points(family, only).next().is_some()) else {
-        return Ok((found, Vec::new()));
-    };
-    let (present, total) = (listed(&*bucket.data(family)?).await?, points(family, only).count() as u64);
-    let (mut checked, mut unloadable) = (BTreeMap::new(), Vec::new());
-    let mut sources = SourceCheck::of(cluster, family);
-    let mut progress = Progress::begin(("verified", "restore points"), 0);
-    for (done, (volume, number, point)) in (1..).zip(points(family, only)) {
-        let (mut problems, mut external_bytes) = (Vec::new(), 0);
-        for image in &point.images {
-            let outcome = match checked.entry((image.chain, image.part)) {
-                Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(new) => {
-                    new.insert(needed(&*bucket.whole, family.id, *image).await.map(|all| shortage(&all, &present)))
-                }
-            };
-            unloadable.extend(outcome.is_err().then_some(number));
-            problems.extend(outcome.clone().unwrap_or_else(Some));
-            if let Some(sources) = &mut sources {
-                external_bytes += sources.image(bucket, (family.id, *image), &mut problems).await;
-            }
-        }
-        let sound = found.iter().rfind(|other| other.volume == volume && other.problems.is_empty());
-        let before = sound.and_then(|other| other.point).filter(|_| !problems.is_empty());
-        found.push(PointVerdict { volume: volume.to_owned(), point: Some(number), problems, before, external_bytes });
-        progress.at(done, total);
-    }
-    if found.iter().any(|verdict| !verdict.problems.is_empty()) {
-        // A cluster that runs drops points meanwhile, and deletes what they needed.
-        let now = bucket.family(family.id).await?;
-        let is_kept = |number| now.as_ref().is_some_and(|now| now.point(number).is_some());
-        found.retain(|verdict| verdict.problems.is_empty() || verdict.point.is_none_or(is_kept));
-        unloadable.retain(|number| is_kept(*number));
-    }
-    Ok((found, unloadable))
+fn line(v: &PointVerdict) -> String {
+    let Some(point) = v.point else { return v.problems.join("; ") };
+    let verdict = if v.problems.is_empty() { "ok".into() } else { format!("DAMAGED: {}", v.problems.join("; ")) };
+    let offer = v.before.map(|before| format!("; the point before it, {}@{before}, is sound", v.volume));
+    let needs = (v.external_bytes > 0)
+        .then(|| format!("; it depends on its source for {}", crate::show::bytes(v.external_bytes)));
+    format!("{}@{point}: {verdict}{}{}", v.volume, needs.unwrap_or_default(), offer.unwrap_or_default())
 }

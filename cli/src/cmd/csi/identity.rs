@@ -23,7 +23,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-/// Between two questions to the masters at least, and the longest pause while they give nothing.
+/// The shortest pause between two requests to the masters, and the longest pause while they return nothing.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_MOST: Duration = Duration::from_secs(15);
 
@@ -63,11 +63,11 @@ async fn keep(masters: Vec<String>, file: PathBuf, held: Arc<Held>) {
     let masters = MasterClient::new(settings, world.transport, world.rng);
     let mut pause = RETRY_FIRST;
     loop {
-        let answer = match proof(&file) {
+        let reply = match proof(&file) {
             Some(proof) => masters.call(MasterCall::ProveNode(proof)).await.map_err(|refusal| refusal.message),
             None => Err(format!("{} has no token of a ServiceAccount any more", file.display())),
         };
-        match answer {
+        match reply {
             Ok(MasterReply::Token(token)) => {
                 *held.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
                 pause = RETRY_FIRST;
@@ -75,7 +75,7 @@ async fn keep(masters: Vec<String>, file: PathBuf, held: Arc<Held>) {
                 let _ = timeout(Duration::from_secs(NODE_TOKEN_S / 2), held.refused.notified()).await;
             }
             other => {
-                let why = other.err().unwrap_or_else(|| "the masters are of an earlier version".into());
+                let why = other.err().unwrap_or_else(|| "their reply has no token".into());
                 tracing::warn!("the masters do not give this node its right yet: {why}");
                 sleep_until(Instant::now() + pause).await;
                 pause = (pause * 2).min(RETRY_MOST);

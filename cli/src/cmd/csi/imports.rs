@@ -11,7 +11,7 @@ use fusefs_csi_driver::{
     controller::VolumeImporter,
     kube::{Client, skipped},
 };
-use fusefs_import::{ImportCounts, ImportError, ImportNotice, ImportOrder, Importer, KeyOutcome};
+use fusefs_import::{ImportCounts, ImportError, ImportNotice, ImportRequest, Importer, KeyOutcome};
 use fusefs_types::{cluster::VolumeRecord, quota::Amount};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -36,9 +36,9 @@ impl ClaimImporter {
 #[async_trait]
 impl VolumeImporter for ClaimImporter {
     async fn admit(&self, from: &str, room: Amount) -> CsiResult<()> {
-        let (order, counts) =
-            (ImportOrder::parse(from, "new").map_err(Fault::invalid)?, Mutex::<ImportCounts>::default());
-        let surveyed = self.importer.survey(&order, &|key, outcome| counts.lock().add(key, outcome)).await;
+        let (request, counts) =
+            (ImportRequest::parse(from, "new").map_err(Fault::invalid)?, Mutex::<ImportCounts>::default());
+        let surveyed = self.importer.survey(&request, &|key, outcome| counts.lock().add(key, outcome)).await;
         surveyed.map_err(|error| Fault::precondition(error.to_string()))?;
         let ImportCounts { bytes, created, .. } = counts.into_inner();
         if (1..bytes).contains(&room.bytes) || (1..=created).contains(&room.inodes) {
@@ -49,8 +49,8 @@ impl VolumeImporter for ClaimImporter {
     }
 
     async fn fill(&self, volume: &VolumeRecord, from: &str) -> CsiResult<()> {
-        let order = ImportOrder::parse(from, &volume.name).map_err(Fault::invalid)?;
-        let order = ImportOrder { mode: volume.root().mode & 0o666, is_once: true, ..order };
+        let request = ImportRequest::parse(from, &volume.name).map_err(Fault::invalid)?;
+        let request = ImportRequest { mode: volume.root().mode & 0o666, is_once: true, ..request };
         let skips = Mutex::new((0, Vec::new()));
         let observer = |key: &str, outcome: &KeyOutcome| {
             if let KeyOutcome::Skipped(why) = outcome {
@@ -64,7 +64,7 @@ impl VolumeImporter for ClaimImporter {
             true => tracing::warn!(volume = volume.name, "{notice}"),
             false => tracing::info!(volume = volume.name, "{notice}"),
         };
-        self.importer.run(&order, &observer, &notify).await.map_err(|error| match error {
+        self.importer.run(&request, &observer, &notify).await.map_err(|error| match error {
             ImportError::Full(_) => Fault::out_of_range(error.to_string()),
             _ => Fault::unavailable(error.to_string()),
         })?;

@@ -19,7 +19,7 @@ use crate::{
 use anyhow::Result;
 use fusefs_csi_driver::{Controller, CsiEndpoint, Metrics, Plugin, PluginIdentity, controller::ControllerSettings};
 use fusefs_meta_client::MasterClient;
-use fusefs_wire::Wires;
+use fusefs_wire::Networking;
 use std::{sync::Arc, time::Duration};
 
 /// How long CreateVolume waits for metanodes before it says so. The provisioner gives up after 120 s, and comes again.
@@ -73,8 +73,8 @@ pub async fn run(a: CsiArgs) -> Result<()> {
     anyhow::ensure!(a.mode == CsiMode::Controller, "the node service needs Linux; use --mode controller");
     if let Some(port) = a.metrics_port {
         let encrypted = fusefs_wire::authorities(a.cluster.token_file.as_deref(), false).is_some();
-        let wires = if encrypted { Wires::self_made(a.cluster.insecure)? } else { Wires::default() };
-        tokio::spawn(show(metrics, port, wires));
+        let networking = if encrypted { Networking::self_made(a.cluster.insecure)? } else { Networking::default() };
+        tokio::spawn(show(metrics, port, networking));
     }
     let served = plugin.serve(&endpoint, shutdown(false)).await;
     #[cfg(target_os = "linux")]
@@ -84,9 +84,9 @@ pub async fn run(a: CsiArgs) -> Result<()> {
     Ok(served?)
 }
 
-/// Mounts must not depend on what people count, so an error is only logged.
-async fn show(metrics: Arc<Metrics>, port: u16, wires: Wires) {
-    if let Err(error) = metrics.serve(port, wires).await {
+/// Mounts must not depend on metrics, so an error is only logged.
+async fn show(metrics: Arc<Metrics>, port: u16, networking: Networking) {
+    if let Err(error) = metrics.serve(port, networking).await {
         tracing::warn!(%error, port, "there are no metrics");
     }
 }

@@ -141,7 +141,7 @@ pub struct Orchestrator {
     pub events: Arc<dyn Events>,
     /// With `--runtime pod`: finds the fuse pods.
     pub finder: Option<Arc<dyn HostFinder>>,
-    /// Knows which volumes are attached when the masters do not answer.
+    /// Knows which volumes are attached when the masters do not respond.
     pub attachments: Option<Arc<dyn attachments::Attachments>>,
     /// Memory in bytes that a fuse pod requests.
     pub fuse_memory_request: u64,

@@ -3,10 +3,10 @@
 use crate::{
     args::ClusterArgs,
     cluster::{ClusterClient, token_source},
-    cmd::quota::limit_part,
 };
 use anyhow::Result;
 use async_trait::async_trait;
+use fusefs_admin::files::quota::limit_part;
 use fusefs_csi_driver::{
     controller::DirectoryQuotas,
     kube::collect::Partitions,

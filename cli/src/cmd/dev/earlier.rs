@@ -69,7 +69,7 @@ pub async fn resume(a: &DevArgs, dir: &ClusterDir) -> Result<bool> {
         let client = item(&mount.runtime, names::CLIENT).and_then(|item| ClientRecord::decode(&item.bytes));
         match client.filter(ClientRecord::alive).map(|client| client.phase) {
             Some(Phase::Serving) => return Ok(true),
-            Some(Phase::Starting) | None if mount.answers() && Instant::now() < deadline => every.tick().await,
+            Some(Phase::Starting) | None if mount.responds() && Instant::now() < deadline => every.tick().await,
             _ => return mount.end().await.map(|()| false),
         };
     }
@@ -120,7 +120,7 @@ impl EarlierMount {
             && places::owner(&arguments::state_dir(dir.root(), &a.volume)).is_some()
     }
 
-    fn answers(&self) -> bool {
+    fn responds(&self) -> bool {
         dirs::find(&self.spec.mountpoint).contains(&self.runtime)
     }
 
@@ -129,7 +129,7 @@ impl EarlierMount {
         let point = &self.spec.mountpoint;
         eprintln!("a mount of an earlier run lies at {} and cannot be resumed: ending it", point.display());
         let (deadline, mut every) = (Instant::now() + PATIENCE, interval(LOOK));
-        while self.answers() {
+        while self.responds() {
             ensure!(Instant::now() < deadline, "the processes of the mount at {} do not end", point.display());
             let found = control::processes(&self.runtime);
             let pids = [found.keeper, found.supervisor, found.client].into_iter().flatten();

@@ -8,12 +8,14 @@ use crate::{
         store::{at_configured_endpoint, parse_new_url},
     },
 };
-use anyhow::{Result, ensure};
-use fusefs_data_path::object::{StoreError, standard_credentials};
-use fusefs_import::{ImportError, ImportOrder};
-use fusefs_types::cluster::{
-    IMPORTED_LABEL, MasterCall, SourceCall, SourceRecord, SourceStatus, StoreRecord, VolumeRecord,
+use anyhow::{Error, Result, ensure};
+use fusefs_data_path::object::standard_credentials;
+use fusefs_import::{ImportError, ImportRequest};
+use fusefs_types::{
+    Failure, StoreFault,
+    cluster::{IMPORTED_LABEL, MasterCall, SourceCall, SourceRecord, SourceStatus, StoreRecord, VolumeRecord},
 };
+use futures::TryFutureExt;
 
 /// Refuses a store around the source, before its probe writes there.
 pub(super) fn check(a: &DevArgs) -> Result<()> {
@@ -29,16 +31,16 @@ pub(super) fn check(a: &DevArgs) -> Result<()> {
 /// another one, the bucket may still be public.
 async fn add(cluster: &ClusterClient, source: SourceRecord) -> Result<()> {
     let add = |is_anonymous| {
-        cluster.call(MasterCall::Sources(SourceCall::Add(SourceRecord { is_anonymous, ..source.clone() })))
+        let call = MasterCall::Sources(SourceCall::Add(SourceRecord { is_anonymous, ..source.clone() }));
+        cluster.ask(call, fusefs_admin::PATIENCE).map_err(Failure::from)
     };
     if !matches!(standard_credentials().await, Ok(Some(_))) {
         eprintln!("there are no AWS credentials, so the bucket is read as a public one");
-        return add(true).await.map(drop);
+        return add(true).await.map(drop).map_err(Error::msg);
     }
     let Err(refusal) = add(false).await else { return Ok(()) };
-    let denied = StoreError::Denied(String::new()).to_string();
-    if !format!("{refusal:#}").contains(&denied) || add(true).await.is_err() {
-        return Err(refusal);
+    if refusal.store_fault() != Some(StoreFault::Denied) || add(true).await.is_err() {
+        return Err(Error::msg(refusal));
     }
     eprintln!("the server refuses the AWS credentials, so the bucket is read as a public one");
     Ok(())
@@ -65,8 +67,8 @@ pub(super) async fn ensure(url: &str, a: &DevArgs, cluster: &ClusterClient, volu
         add(cluster, source).await?;
     }
     if !is_complete {
-        let order = ImportOrder { is_once: true, ..ImportOrder::parse(name, name).map_err(anyhow::Error::msg)? };
-        eprintln!("{}", import::line(&import::follow(cluster, &order).await?));
+        let request = ImportRequest { is_once: true, ..ImportRequest::parse(name, name).map_err(anyhow::Error::msg)? };
+        eprintln!("{}", import::line(&import::follow(cluster, &request).await?));
         externals::warn_of(cluster, name).await;
     }
     eprintln!("to refresh the imported files: fusefs import {name} {name}");

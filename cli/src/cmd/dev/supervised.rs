@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 
-/// Between two looks at the mount. No event tells of its end: each of its processes may be replaced.
+/// Between two looks at the mount. No event reports its end: each of its processes may be replaced.
 const LOOK: Duration = Duration::from_millis(200);
 
 /// A mount that serves requests.

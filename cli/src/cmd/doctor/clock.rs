@@ -1,5 +1,5 @@
-//! This machine's clock beside those of the masters. The protocol's answers to commands have no time, but the head of
-//! each answer over HTTP has a date. It has whole seconds, so several answers within one second are asked for.
+//! Compares this machine's clock with those of the masters. The protocol's replies to commands have no time, but the
+//! head of each HTTP response has a date. It has whole seconds, so several responses are requested within one second.
 
 use super::{CHECK_MAX, each, finding::Finding, port};
 use crate::cluster::components;
@@ -10,7 +10,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 const CLOCK: &str = "clock";
 /// Masters that are asked: others would tell nothing new.
 const MASTERS_MAX: usize = 7;
-/// Answers of each master. Together with [`SAMPLE_EVERY`] they lie evenly in a second.
+/// Responses from each master. Together with [`SAMPLE_EVERY`] they lie evenly in a second.
 const SAMPLES: usize = 8;
 const SAMPLE_EVERY: Duration = Duration::from_millis(125);
 const SECOND_NS: i128 = 1_000_000_000;
@@ -29,10 +29,10 @@ struct ClockOffset {
 impl ClockOffset {
     const ANY: ClockOffset = ClockOffset { low: i128::MIN, high: i128::MAX };
 
-    /// With one more answer: the master's clock showed this second, at some time between two looks at the own one.
-    fn narrowed(self, date_s: u64, asked_ns: u64, answered_ns: u64) -> ClockOffset {
+    /// Adds one response: the master's clock showed this second at some time between two readings of the local one.
+    fn narrowed(self, date_s: u64, asked_ns: u64, replied_ns: u64) -> ClockOffset {
         let date = i128::from(date_s) * SECOND_NS;
-        let (low, high) = (date - i128::from(answered_ns), date + SECOND_NS - i128::from(asked_ns));
+        let (low, high) = (date - i128::from(replied_ns), date + SECOND_NS - i128::from(asked_ns));
         ClockOffset { low: self.low.max(low), high: self.high.min(high) }
     }
 
@@ -57,8 +57,8 @@ async fn ask(addr: &str) -> Option<ClockOffset> {
     for _ in 0..SAMPLES {
         every.tick().await;
         let asked_ns = own.wall_ns();
-        let answer = port::ask(addr, "/readyz").await.ok()?;
-        offset = offset.narrowed(answer.date_s?, asked_ns, own.wall_ns());
+        let reply = port::ask(addr, "/readyz").await.ok()?;
+        offset = offset.narrowed(reply.date_s?, asked_ns, own.wall_ns());
     }
     (offset.low <= offset.high).then_some(offset) // otherwise one of the clocks was set meanwhile
 }
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
     use crate::cmd::doctor::finding::text;
 
-    /// What the samples say of a master whose clock is so many ms ahead, when each answer takes 2 ms.
+    /// What the samples say of a master whose clock is so many ms ahead, when each response takes 2 ms.
     fn seen(ahead_ms: i64) -> ClockOffset {
         const BEGUN_NS: u64 = 1_700_000_000_300_000_000;
         (0..SAMPLES as u64).fold(ClockOffset::ANY, |offset, n| {

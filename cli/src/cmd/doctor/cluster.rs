@@ -16,10 +16,11 @@ use anyhow::Result;
 use bytes::Bytes;
 use fusefs_meta_client::FEATURE_LEVEL;
 use fusefs_types::{
-    FsError,
+    Cause, FsError,
     auth::{CredentialSource, access_words, describe},
-    cluster::{ClusterInfo, MasterCall, MasterRefusal, MasterReply, NodeStatus, StoreRecord},
+    cluster::{ClusterInfo, MasterRefusal, NodeStatus, StoreRecord},
     problems::CREDENTIAL,
+    problems::{Problem, Reporter},
 };
 use std::path::Path;
 use tokio::time::timeout;
@@ -70,7 +71,7 @@ pub async fn checks(args: &ClusterArgs) -> Vec<Finding> {
         found.extend(problems(info));
         for notice in info.faults.iter().filter(|f| f.fault.key == CREDENTIAL).take(PROBLEMS_MAX) {
             let text = format!("{} {}", notice.who, notice.fault.text);
-            let check = if notice.who.starts_with("store ") { STORE } else { TOKEN };
+            let check = if notice.reporter() == Reporter::Store { STORE } else { TOKEN };
             found.push(Finding::warn(check, "", text, "replace the file's contents; nothing needs a restart"));
         }
     }
@@ -82,11 +83,7 @@ type Told = Result<ClusterInfo, MasterRefusal>;
 
 async fn ask(masters: &[String], credential: Bytes) -> (ClusterClient, Told) {
     let cluster = ClusterClient::at(masters.to_vec(), credential);
-    let info = match cluster.ask(MasterCall::Info, CHECK_MAX).await {
-        Ok(MasterReply::Info(info)) => Ok(info),
-        Ok(_) => Err(MasterRefusal { error: FsError::Io, message: "unexpected answer".into(), leader: None }),
-        Err(refusal) => Err(refusal),
-    };
+    let info = cluster.info_within(CHECK_MAX).await;
     (cluster, info)
 }
 
@@ -126,8 +123,8 @@ fn entrance(own: &Result<Bytes>, info: &Told) -> Finding {
         }
         (Ok(own), Ok(_)) if own.is_empty() => Finding::ok(TOKEN, "", "there is none, and the cluster wants none"),
         (Ok(own), Ok(_)) => Finding::ok(TOKEN, "", format!("{} is accepted", describe(own))),
-        (Ok(_), Err(refusal)) if refusal.message.contains(fusefs_wire::CA_FILE) => {
-            let remedy = match refusal.message.contains("certificate expired") {
+        (Ok(_), Err(refusal)) if refusal.cause.is_some_and(Cause::is_tls) => {
+            let remedy = match refusal.cause == Some(Cause::ExpiredCertificate) {
                 true => "fusefs tls renew; then give the servers tls.crt and tls.key",
                 false => "compare ca.crt beside the token file with a master's",
             };
@@ -206,9 +203,8 @@ fn problems(info: &ClusterInfo) -> Vec<Finding> {
     if info.problems.is_empty() {
         return vec![Finding::ok(CLUSTER, "", "every partition has a leader and all its replicas")];
     }
-    let shown = info.problems.iter().take(PROBLEMS_MAX).map(|line| {
-        let fault = info.faults.iter().find(|f| line.starts_with(&f.fault.line(&f.who)));
-        let known = fault.and_then(|f| FAULTS.iter().find(|(keys, ..)| keys.contains(&f.fault.key.as_str())));
+    let shown = info.problems.iter().take(PROBLEMS_MAX).map(|Problem { key, text: line, .. }| {
+        let known = FAULTS.iter().find(|(keys, ..)| keys.contains(&key.as_str()));
         match known {
             Some((_, false, remedy)) => Finding::warn(CLUSTER, "", line, *remedy),
             Some((_, true, remedy)) => Finding::fail(CLUSTER, "", line, *remedy),
@@ -233,16 +229,17 @@ mod tests {
             subject: String::new(),
             text: (*text).into(),
             for_ms: 8_000,
+            job: None,
         };
         let faults: Vec<NodeFault> =
             faults.iter().map(|f| NodeFault { who: "client a".into(), fault: fault(f) }).collect();
-        let lines = faults.iter().map(|f| f.fault.line(&f.who));
+        let lines = faults.iter().map(|f| Problem { key: f.fault.key.clone(), ..f.fault.line(&f.who).into() });
         ClusterInfo {
             cluster: ClusterId(9),
             masters: vec![("a:1".into(), true, true), ("b:1".into(), false, false)],
             nodes: Vec::new(),
             volumes: Vec::new(),
-            problems: problems.iter().map(|p| (*p).to_owned()).chain(lines).collect(),
+            problems: problems.iter().map(|p| (*p).to_owned().into()).chain(lines).collect(),
             faults,
             removals: Vec::new(),
             moves: Vec::new(),
@@ -280,7 +277,7 @@ mod tests {
         let token = Ok(Bytes::from_static(b"0123456789abcdef"));
         let said = text(&[entrance(&token, &Ok(info(&[], &[])))]);
         assert!(said.starts_with("ok  token  cluster token ") && !said.contains("0123456789"), "{said}");
-        let refusal = |error| Err(MasterRefusal { error, message: "why".into(), leader: None });
+        let refusal = |error| Err(MasterRefusal { error, message: "why".into(), leader: None, cause: None });
         assert!(text(&[entrance(&token, &refusal(FsError::Unauthenticated))]).starts_with("FAIL  token  why\n"));
         assert!(text(&[entrance(&token, &refusal(FsError::Unavailable))]).starts_with("FAIL  cluster  why\n"));
         let said = text(&[late(b"fedcba9876543210", b"0123456789abcdef")]);
@@ -301,7 +298,8 @@ mod tests {
 
     #[test]
     fn a_store_fails_only_for_a_check_that_it_needs() {
-        let check = |required, ok| ProbeCheck { name: "write".into(), ok, required, detail: "denied".into() };
+        let check =
+            |required, ok| ProbeCheck { name: "write".into(), ok, required, detail: "denied".into(), fault: None };
         let store = |probe| StoreRecord {
             id: fusefs_types::StoreId(1),
             name: "main".into(),

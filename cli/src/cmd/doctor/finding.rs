@@ -1,4 +1,4 @@
-//! What the checks have found: for people, for scripts, and as the end of the command. No check is in here.
+//! What the checks have found: for users, for scripts, and as the end of the command. No check is in here.
 
 use crate::{out::plain, table::Table};
 use anyhow::{Result, ensure};
@@ -72,7 +72,7 @@ impl Finding {
     }
 }
 
-/// For people: a line for each finding, with the remedy below it.
+/// The text for users: a line for each finding, with the remedy below it.
 pub fn text(findings: &[Finding]) -> String {
     let mut table = Table::default();
     for f in findings {

@@ -57,7 +57,7 @@ fn judge(dir: &Path, read: Option<Result<JournalState>>) -> Option<Finding> {
         Some(Ok(JournalState::InUse(_))) => return None,
         Some(Ok(JournalState::Read(summary))) => {
             let pending = bytes(summary.files.iter().map(|f| f.bytes).sum());
-            let operations = match summary.answers.len() {
+            let operations = match summary.write_behind.len() {
                 0 => String::new(),
                 some => format!(" and {some} operations"),
             };
@@ -68,7 +68,7 @@ fn judge(dir: &Path, read: Option<Result<JournalState>>) -> Option<Finding> {
             };
             return Some(Finding::warn(JOURNAL, name, text, remedy));
         }
-        Some(Ok(JournalState::Damaged(why))) => why,
+        Some(Ok(JournalState::Damaged(why) | JournalState::Unused(why))) => why,
     };
     let remedy = format!("see what can be rescued: fusefs journal export {name} DIRECTORY");
     Some(Finding::warn(JOURNAL, name, why, remedy))

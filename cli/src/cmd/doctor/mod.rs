@@ -26,12 +26,12 @@ use futures::{StreamExt, stream};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long a server, a mount or a journal may take to answer: longer than a usual election.
+/// How long a server, a mount or a journal may take to respond: longer than a usual election.
 const CHECK_MAX: Duration = Duration::from_secs(4);
 /// How long all checks of a subject may take. Subjects are looked at side by side, so this is the command's limit, too.
 const ALL_MAX: Duration = Duration::from_secs(15);
-/// So many servers, mounts or journals are asked at the same time. Twice as many are done within [`ALL_MAX`], even if
-/// not one of them answers.
+/// This many servers, mounts or journals are queried at the same time. Twice as many are done within [`ALL_MAX`], even
+/// if none of them responds.
 const ASKED_AT_ONCE: usize = 64;
 
 /// Executes the command. An error: a check has failed.

@@ -1,5 +1,5 @@
 //! Mounts of fusefs on this machine, and the memory that they may use. This process touches no mount: a process of its
-//! own looks at each, and is left behind when the mount does not answer.
+//! own looks at each, and is left behind when the mount does not respond.
 
 use super::{ASKED_AT_ONCE, CHECK_MAX, each, finding::Finding, more};
 use crate::{
@@ -15,7 +15,7 @@ use fusefs_mount_host::{
         mountinfo::{self, MountLine},
     },
 };
-use fusefs_types::problems::{CREDENTIAL, LOCKS_LOST, SPACE};
+use fusefs_types::problems::{CREDENTIAL, LOCKS_LOST, MOUNT_LOST, SPACE};
 use std::{collections::BTreeSet, path::Path};
 use tokio::task::spawn_blocking;
 
@@ -24,10 +24,10 @@ const MEMORY: &str = "memory";
 /// Mounts that are looked at.
 const MOUNTS_MAX: usize = 2 * ASKED_AT_ONCE;
 
-/// How the root of a mount answers.
+/// How the root of a mount responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "csi"), allow(dead_code))] // the process that looks is part of the CSI driver
-enum RootAnswer {
+enum RootReply {
     /// As it should.
     Alive,
     /// The kernel says that no process can serve the mount any more.
@@ -46,12 +46,12 @@ pub async fn checks() -> Vec<Finding> {
     let own = own(&lines);
     let uid = nix::unistd::geteuid().as_raw();
     let look = each(own.iter().take(MOUNTS_MAX), |line| async move {
-        if is_closed(&line.options, uid) { RootAnswer::Unknown } else { look(&line.point).await }
+        if is_closed(&line.options, uid) { RootReply::Unknown } else { look(&line.point).await }
     });
-    let (known, answers) = tokio::join!(spawn_blocking(local::mounts), look);
+    let (known, replies) = tokio::join!(spawn_blocking(local::mounts), look);
     let known = known.unwrap_or_default();
     let of = |line: &MountLine| known.iter().find(|mount| Path::new(&mount.point) == line.point);
-    let mut found: Vec<Finding> = own.iter().zip(answers).map(|(line, answer)| judge(line, answer, of(line))).collect();
+    let mut found: Vec<Finding> = own.iter().zip(replies).map(|(line, reply)| judge(line, reply, of(line))).collect();
     found.extend(more(MOUNT, own.len(), MOUNTS_MAX));
     if found.is_empty() {
         found.push(Finding::ok(MOUNT, "", "no volume is mounted here"));
@@ -75,24 +75,24 @@ fn is_closed(options: &str, uid: u32) -> bool {
 
 /// As the CSI driver looks for NodeGetVolumeStats.
 #[cfg(feature = "csi")]
-async fn look(point: &Path) -> RootAnswer {
+async fn look(point: &Path) -> RootReply {
     use fusefs_csi_driver::node::{helper::Helpers, plan::MountHealth};
-    let Ok(helpers) = Helpers::own() else { return RootAnswer::Unknown };
+    let Ok(helpers) = Helpers::own() else { return RootReply::Unknown };
     match helpers.look(point, CHECK_MAX).await.0 {
-        MountHealth::Alive => RootAnswer::Alive,
-        MountHealth::Dead => RootAnswer::Dead,
-        MountHealth::Poisoned => RootAnswer::Poisoned,
-        MountHealth::Silent => RootAnswer::Silent,
+        MountHealth::Alive => RootReply::Alive,
+        MountHealth::Dead => RootReply::Dead,
+        MountHealth::Poisoned => RootReply::Poisoned,
+        MountHealth::Silent => RootReply::Silent,
     }
 }
 
 #[cfg(not(feature = "csi"))]
-async fn look(_: &Path) -> RootAnswer {
-    RootAnswer::Unknown
+async fn look(_: &Path) -> RootReply {
+    RootReply::Unknown
 }
 
 /// `known`: what the mount's keeper says, if it has one that this user may ask.
-fn judge(line: &MountLine, answer: RootAnswer, known: Option<&local::Mount>) -> Finding {
+fn judge(line: &MountLine, reply: RootReply, known: Option<&local::Mount>) -> Finding {
     let point = line.point.display().to_string();
     let again = format!("fusefs umount {point}, then mount it again; the CSI driver does so by itself");
     let waits = known.map(waits_for).unwrap_or_default();
@@ -102,32 +102,36 @@ fn judge(line: &MountLine, answer: RootAnswer, known: Option<&local::Mount>) -> 
         let remedy = "free some space, or export and remove the parked journal; the mount then recovers by itself";
         return Finding::fail(MOUNT, point, fault.text.clone(), remedy);
     }
-    match answer {
-        RootAnswer::Dead => Finding::fail(MOUNT, point, "no process serves it: each access gets ENOTCONN", again),
-        RootAnswer::Poisoned
+    match reply {
+        RootReply::Dead => Finding::fail(MOUNT, point, "no process serves it: each access gets ENOTCONN", again),
+        RootReply::Poisoned
             if known.and_then(|m| m.faults.as_ref()).is_some_and(|all| all.iter().any(|f| f.key == LOCKS_LOST)) =>
         {
             let text = "its session has ended, and its locks are lost: each access gets ESTALE";
             Finding::fail(MOUNT, point, text, "restart the programs that held locks there; it then recovers by itself")
         }
-        RootAnswer::Poisoned if needs_token => {
+        RootReply::Poisoned if needs_token => {
             let text = format!("its session has ended: each access gets ESTALE; {waits}");
             Finding::fail(MOUNT, point, text, format!("replace its token file; if it does not recover: {again}"))
         }
-        RootAnswer::Alive | RootAnswer::Unknown if needs_token => {
+        RootReply::Alive | RootReply::Unknown if needs_token => {
             Finding::warn(MOUNT, point, waits, "replace its token file; it needs no restart")
         }
-        RootAnswer::Poisoned => Finding::fail(MOUNT, point, "its session has ended: each access gets ESTALE", again),
-        RootAnswer::Silent => {
+        RootReply::Poisoned => {
+            let fault = known.and_then(|m| m.faults.iter().flatten().find(|f| f.key == MOUNT_LOST));
+            let why = fault.map_or("its session has ended", |fault| fault.text.as_str());
+            Finding::fail(MOUNT, point, format!("{why}: each access gets ESTALE"), again)
+        }
+        RootReply::Silent => {
             let text = format!("no answer within {} s. {waits}", CHECK_MAX.as_secs());
             let remedy =
                 "its applications wait, and resume when the servers and the object store respond; see: fusefs status";
             Finding::fail(MOUNT, point, text.trim_end(), remedy)
         }
-        RootAnswer::Alive | RootAnswer::Unknown if waits.is_empty() => {
+        RootReply::Alive | RootReply::Unknown if waits.is_empty() => {
             Finding::ok(MOUNT, point, format!("volume {}", line.source.trim_start_matches("fusefs#")))
         }
-        RootAnswer::Alive | RootAnswer::Unknown => {
+        RootReply::Alive | RootReply::Unknown => {
             Finding::warn(MOUNT, point, waits, "it resumes automatically when this is resolved; see: fusefs status")
         }
     }
@@ -195,15 +199,16 @@ mod tests {
     #[test]
     fn dead_mounts_fail_and_waiting_ones_say_for_what() {
         let lines = mountinfo::parse(LINES);
-        let fault = Fault { key: "waits".into(), subject: String::new(), text: "no master".into(), for_ms: 9_000 };
+        let fault =
+            Fault { key: "waits".into(), subject: String::new(), text: "no master".into(), for_ms: 9_000, job: None };
         let mut known = local::Mount::default();
         known.faults = Some(vec![fault]);
-        let said = |answer, known| text(&[judge(&lines[0], answer, known)]);
-        assert_eq!(said(RootAnswer::Alive, None), "ok  mount /a  volume v\n");
-        assert!(said(RootAnswer::Alive, Some(&known)).starts_with("warn  mount /a  its client: no master (for 9 s)\n"));
-        assert!(said(RootAnswer::Silent, Some(&known)).contains(" s. its client: no master"));
-        assert!(said(RootAnswer::Dead, None).contains("ENOTCONN\n      fusefs umount /a, then mount it again"));
-        assert!(said(RootAnswer::Poisoned, None).starts_with("FAIL  mount /a  its session has ended"));
+        let said = |reply, known| text(&[judge(&lines[0], reply, known)]);
+        assert_eq!(said(RootReply::Alive, None), "ok  mount /a  volume v\n");
+        assert!(said(RootReply::Alive, Some(&known)).starts_with("warn  mount /a  its client: no master (for 9 s)\n"));
+        assert!(said(RootReply::Silent, Some(&known)).contains(" s. its client: no master"));
+        assert!(said(RootReply::Dead, None).contains("ENOTCONN\n      fusefs umount /a, then mount it again"));
+        assert!(said(RootReply::Poisoned, None).starts_with("FAIL  mount /a  its session has ended"));
     }
 
     #[test]

@@ -13,12 +13,12 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-/// Our servers answer these probes with a few lines.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+/// Our servers respond to these probes with a few lines.
+const REPLY_BYTES_MAX: usize = 64 << 10;
 
-/// An answer over HTTP.
+/// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PortAnswer {
+pub struct PortReply {
     /// 200 = well.
     pub status: u16,
     /// What the server's clock showed, in seconds since 1970.
@@ -29,16 +29,16 @@ pub struct PortAnswer {
     pub round_trip: Duration,
 }
 
-/// Asks a server. The error says in words why there is no answer.
-pub async fn ask(addr: &str, path: &str) -> Result<PortAnswer, String> {
-    timeout(CHECK_MAX, answer(addr, path)).await.unwrap_or_else(|_| Err(late()))
+/// Sends a request to a server. The error says in words why there is no response.
+pub async fn ask(addr: &str, path: &str) -> Result<PortReply, String> {
+    timeout(CHECK_MAX, reply(addr, path)).await.unwrap_or_else(|_| Err(late()))
 }
 
 fn late() -> String {
     format!("no answer within {} s", CHECK_MAX.as_secs())
 }
 
-async fn answer(addr: &str, path: &str) -> Result<PortAnswer, String> {
+async fn reply(addr: &str, path: &str) -> Result<PortReply, String> {
     let words = |e: std::io::Error| e.to_string();
     let places: Vec<SocketAddr> = lookup_host(addr).await.map_err(words)?.collect();
     let begun = Instant::now();
@@ -46,11 +46,11 @@ async fn answer(addr: &str, path: &str) -> Result<PortAnswer, String> {
     get(stream, addr, path, begun.elapsed()).await
 }
 
-async fn get<S>(stream: S, host: &str, path: &str, round_trip: Duration) -> Result<PortAnswer, String>
+async fn get<S>(stream: S, host: &str, path: &str, round_trip: Duration) -> Result<PortReply, String>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let get = HttpGet { host, path, bearer: None, body_bytes_max: ANSWER_BYTES_MAX, time_max: CHECK_MAX };
+    let get = HttpGet { host, path, bearer: None, body_bytes_max: REPLY_BYTES_MAX, time_max: CHECK_MAX };
     let response = http_get(stream, get).await.map_err(|e| match e {
         HttpError::NotHttp | HttpError::TooLong(_) => "what listens there is no server of fusefs".into(),
         HttpError::TimedOut(_) => late(),
@@ -58,7 +58,7 @@ where
     })?;
     let date_s = response.headers().get("date").and_then(|date| seconds(date.to_str().ok()?));
     let text = String::from_utf8_lossy(response.body()).lines().next().unwrap_or_default().to_owned();
-    Ok(PortAnswer { status: response.status().as_u16(), date_s, text, round_trip })
+    Ok(PortReply { status: response.status().as_u16(), date_s, text, round_trip })
 }
 
 /// Seconds since 1970 of a date such as `Sun, 06 Nov 1994 08:49:37 GMT`.
@@ -90,7 +90,7 @@ mod tests {
     }
 
     /// What is made of a server that sends `text`.
-    async fn parse(text: &str, round_trip: Duration) -> Option<PortAnswer> {
+    async fn parse(text: &str, round_trip: Duration) -> Option<PortReply> {
         let (client, mut server) = duplex(1024);
         let serve = async move {
             assert!(server.read(&mut [0; 1024]).await.unwrap() > 0);
@@ -104,7 +104,7 @@ mod tests {
         let round_trip = Duration::from_millis(1);
         let text =
             "HTTP/1.1 503 Service Unavailable\r\nDate: Thu, 01 Jan 1970 00:00:09 GMT\r\n\r\nstuck: no progress\nx";
-        let wanted = PortAnswer { status: 503, date_s: Some(9), text: "stuck: no progress".into(), round_trip };
+        let wanted = PortReply { status: 503, date_s: Some(9), text: "stuck: no progress".into(), round_trip };
         assert_eq!(parse(text, round_trip).await, Some(wanted));
         let bare = parse("HTTP/1.1 200 OK\r\n\r\n", round_trip).await.unwrap();
         assert_eq!((bare.status, bare.date_s, bare.text.as_str()), (200, None, ""));

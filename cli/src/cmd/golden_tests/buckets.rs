@@ -25,7 +25,7 @@ pub(super) fn of_backups() -> Vec<(&'static str, Value)> {
     vec![
         ("backup list", vec![backups_json(&backups)].into()),
         ("backup restore", vec![backups_json(&backups)].into()),
-        ("backup verify", vec![verdict.value()].into()),
+        ("backup verify", vec![backup::verify::value(&verdict)].into()),
         (
             "backup copy",
             serde_json::to_value([CopyReport {

@@ -2,16 +2,13 @@
 
 use crate::{
     cluster::ClusterClient,
-    cmd::{backup::unrestored, externals, points::expect_backups},
+    cmd::{backup::unrestored, externals},
     out::plain,
     show,
 };
 use anyhow::{Result, bail};
 use fusefs_master::path_below_alias;
-use fusefs_types::{
-    backup::BackedVolume,
-    cluster::{MasterCall, SourceStatus},
-};
+use fusefs_types::{backup::BackedVolume, cluster::SourceStatus};
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
 
 /// Imported objects of each volume that are looked for at a new endpoint.
@@ -53,7 +50,7 @@ pub(super) async fn of_move(cluster: &ClusterClient, before: &SourceStatus) {
 }
 
 async fn sample(cluster: &ClusterClient, source: &SourceStatus) -> Result<()> {
-    let (importer, volumes) = (cluster.importer(), expect_backups(cluster.call(MasterCall::ListBackups).await?)?);
+    let (importer, volumes) = (cluster.importer(), cluster.backups().await?);
     for v in volumes.iter().filter(|v| v.state == BackedVolume::Live && source.families.contains(&v.family)) {
         let session = importer.session(&v.name, true).await?;
         let all = session.externals().map_ok(|page| stream::iter(page).map(|x| anyhow::Ok(x.object))).try_flatten();

@@ -2,8 +2,8 @@
 
 use super::list;
 use crate::{cluster::ClusterClient, misuse::Misuse};
-use anyhow::{Result, bail};
-use fusefs_types::cluster::{MasterCall, MasterReply, StoreCoding, StoreRecord};
+use anyhow::Result;
+use fusefs_types::cluster::{StoreCoding, StoreRecord};
 
 /// The settings of the store of this name.
 pub async fn known(cluster: &ClusterClient, name: &str) -> Result<Option<StoreCoding>> {
@@ -13,9 +13,7 @@ pub async fn known(cluster: &ClusterClient, name: &str) -> Result<Option<StoreCo
 pub(super) async fn rekey(cluster: &ClusterClient, name: &str, key: &str) -> Result<StoreRecord> {
     StoreCoding::given(None, Some(key)).map_err(Misuse::error)?;
     let before = list(cluster).await?;
-    let MasterReply::Store(store) = cluster.call(MasterCall::RekeyStore(name.into(), key.into())).await? else {
-        bail!("unexpected answer")
-    };
+    let store = cluster.rekey_store(name, key).await?;
     eprintln!("keep the old key until every copy of the bucket passes `fusefs backup verify` with the new one");
     for other in before.iter().filter(|other| other.name != name) {
         if let Some(needed) = other.coding().key_name.filter(|needed| needed != key) {

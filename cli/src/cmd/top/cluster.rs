@@ -2,15 +2,15 @@
 
 use super::{
     Order, View,
-    loads::{self, ClusterLoads, LastLoads, LoadNames},
+    loads::{self, LoadNames},
 };
-use crate::{
-    args::ClusterArgs,
-    cluster::ClusterClient,
+use crate::{args::ClusterArgs, cluster::ClusterClient, networking::spoken};
+use anyhow::Result;
+use fusefs_admin::{
+    loads::{ClusterLoads, LastLoads},
     scrape::{self, Sample},
 };
-use anyhow::{Result, bail};
-use fusefs_types::cluster::{ClusterInfo, MasterCall, MasterReply, NodeCall, NodeReply, SessionLoad};
+use fusefs_types::cluster::{ClusterInfo, NodeCall, NodeReply, SessionLoad};
 use futures::{StreamExt, stream};
 use serde_json::Value;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use tokio::{
 
 /// Metanodes that are asked at the same time.
 const ASKED_AT_ONCE: usize = 64;
-/// Between two questions to the masters, who know the names.
+/// Pause between two queries to the masters, which know the names.
 const NAMES_EVERY: Duration = Duration::from_secs(10);
 /// How long each of them may take once the tables are shown: until then no key has an effect.
 const NAMES_MAX: Duration = Duration::from_secs(3);
@@ -59,14 +59,14 @@ impl ClusterView {
         })
     }
 
-    /// Metanodes, and names of volumes and sessions. While no master answers, those that are known go on.
+    /// Learns the metanodes, and the names of volumes and sessions. While no master responds, the known ones are kept.
     async fn learn(&mut self) -> Result<()> {
         if self.named.is_some_and(|named| named.elapsed() < NAMES_EVERY) {
             return Ok(());
         }
         let info = match self.named {
-            None => info(&self.cluster).await,
-            Some(_) => timeout(NAMES_MAX, info(&self.cluster)).await.unwrap_or_else(|late| Err(late.into())),
+            None => self.cluster.info().await,
+            Some(_) => timeout(NAMES_MAX, self.cluster.info()).await.unwrap_or_else(|late| Err(late.into())),
         };
         match info {
             Ok(info) => {
@@ -80,11 +80,13 @@ impl ClusterView {
         Ok(())
     }
 
-    /// What each metanode counts; None = it does not answer.
+    /// What each metanode counts; None = it does not respond.
     async fn ask(&self) -> Vec<(String, Option<Vec<Sample>>, Option<Vec<SessionLoad>>)> {
         let (cluster, token) = (&self.cluster, &self.cluster.token());
         let ask = |addr: String| async move {
-            let (samples, sessions) = tokio::join!(scrape::metrics(&addr, token), sessions(cluster, &addr));
+            let networking = spoken();
+            let (samples, sessions) =
+                tokio::join!(scrape::metrics(&networking, &addr, token), sessions(cluster, &addr));
             (addr, samples.ok(), sessions)
         };
         stream::iter(self.nodes.clone()).map(ask).buffered(ASKED_AT_ONCE).collect().await
@@ -115,14 +117,7 @@ impl View for ClusterView {
     }
 }
 
-async fn info(cluster: &ClusterClient) -> Result<ClusterInfo> {
-    match cluster.call(MasterCall::Info).await? {
-        MasterReply::Info(info) => Ok(info),
-        _ => bail!("unexpected answer"),
-    }
-}
-
-/// What sessions have had a metanode do; None = it does not tell. One of an earlier version does not count that, and
+/// What sessions have had a metanode do; None = it reports none. One of an earlier version does not count that, and
 /// needs the cluster token.
 async fn sessions(cluster: &ClusterClient, addr: &str) -> Option<Vec<SessionLoad>> {
     match cluster.ask_node(addr, &NodeCall::Loads).await {
@@ -138,7 +133,7 @@ async fn names(cluster: &ClusterClient, info: &ClusterInfo) -> LoadNames {
     }
     let clients = async {
         for v in info.volumes.iter().take(VOLUMES_MAX) {
-            if let Ok(MasterReply::Sessions(sessions)) = cluster.call(MasterCall::ListSessions(v.id)).await {
+            if let Ok(sessions) = cluster.sessions(v.id).await {
                 names.sessions.extend(sessions.into_iter().map(|s| (s.session, (s.client, v.name.clone()))));
             }
         }

@@ -34,7 +34,7 @@ pub(super) enum Order {
 trait View {
     /// Looks at it anew.
     fn look(&mut self) -> Result<()>;
-    /// What has happened between the last two looks, for people.
+    /// What has happened between the last two samples, as text for users.
     fn text(&self, order: Order) -> String;
     /// The same for scripts.
     fn value(&self) -> Value;

@@ -54,7 +54,7 @@ impl View for MountView {
     fn look(&mut self) -> Result<()> {
         let counts = match live::counts(&self.point) {
             Ok(counts) => counts,
-            // It is being replaced: until its successor answers, nothing is new.
+            // It is being replaced: until its successor responds, nothing is new.
             Err(_) if !self.seen.over.is_zero() && mount_at(&self.point).is_ok() => self.counts,
             Err(e) => return Err(unheard(&self.point, e)),
         };
@@ -107,7 +107,7 @@ fn since(now: &MountCounts, before: &MountCounts) -> MountCounts {
     new
 }
 
-/// Which share of the questions was answered from a cache, in percent; None = there was none.
+/// The share of the requests that was served from a cache, in percent; None = there was no request.
 fn from_cache(hits: u64, misses: u64) -> Option<u64> {
     hits.saturating_mul(100).checked_div(hits.saturating_add(misses))
 }
@@ -121,7 +121,7 @@ fn rows(c: &MountCounts) -> Vec<(String, &TimeCounts, u64)> {
     operations.chain(store).filter(|(_, times, failed)| times.count() > 0 || *failed > 0).collect()
 }
 
-/// For people.
+/// The text for users.
 fn text(point: &Path, volume: &str, seen: &Seen) -> String {
     let (c, over) = (&seen.counts, seen.over);
     let speed = |n: u64| format!("{}/s", bytes(rate(n as f64, over) as u64));
@@ -209,8 +209,13 @@ mod tests {
         assert_eq!((new.waiting, new.metadata_hits), (2, 0));
         let next = MountCounts { takeovers: 1, ..counts(20) };
         assert_eq!(since(&next, &counts(100)).read_bytes, 20 * 4096, "the next client has begun at 0");
-        let fault =
-            Fault { key: "waits".into(), subject: "partition 4".into(), text: "it waits".into(), for_ms: 8_000 };
+        let fault = Fault {
+            key: "waits".into(),
+            subject: "partition 4".into(),
+            text: "it waits".into(),
+            for_ms: 8_000,
+            job: None,
+        };
         let seen = Seen { counts: new, over: Duration::from_secs(2), faults: vec![fault] };
         let text = text(Path::new("/mnt/home"), "home", &seen);
         for line in [
@@ -230,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_are_of_all_questions() {
+    fn shares_are_of_all_queries() {
         assert_eq!((from_cache(0, 0), from_cache(3, 1), from_cache(0, 5)), (None, Some(75), Some(0)));
     }
 }

@@ -1,4 +1,4 @@
-//! Mounts in the metrics of the node plugin. Answered from memory: neither a mount nor its pod is asked.
+//! Mounts in the metrics of the node plugin. They are served from memory: neither a mount nor its pod is queried.
 
 use super::{MountState, PodRuntime};
 use crate::metrics::MOUNT_SERVING;

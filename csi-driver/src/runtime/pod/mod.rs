@@ -23,7 +23,7 @@ use async_trait::async_trait;
 use fusefs_mount_host::{
     dirs::{HostedLinks, places},
     items,
-    keeper::{Channel, Store},
+    keeper::{Channel, Heartbeat, Store},
     mounter::{HeldMount, HeldPlan},
     point::MountSettings,
     sys,
@@ -47,7 +47,7 @@ const KEEPER_LOOK: Duration = Duration::from_millis(200);
 const DETACH_PATIENCE: Duration = Duration::from_secs(10);
 
 /// How a mount is made.
-pub struct MountOrder {
+pub struct MountRequest {
     /// Where and how.
     pub settings: MountSettings,
     /// Options for the client.
@@ -62,7 +62,7 @@ pub struct MountOrder {
 #[async_trait]
 pub trait MountMaker: Send + Sync + 'static {
     /// Options of a mount.
-    fn order(&self, spec: &MountSpec) -> CsiResult<MountOrder>;
+    fn request(&self, spec: &MountSpec) -> CsiResult<MountRequest>;
     /// What its client shows to the masters; a secret.
     async fn credential(&self, spec: &MountSpec) -> CsiResult<Vec<u8>>;
     /// Whether a client that has `held` needs another one.
@@ -73,7 +73,7 @@ pub trait MountMaker: Send + Sync + 'static {
     async fn has_session(&self, _name: &str, _generation: u64) -> CsiResult<bool> {
         Ok(false)
     }
-    /// Tells the masters that the node of a mount is alive.
+    /// Reports to the masters that the node of a mount is alive.
     async fn vouch(&self, _mount: fusefs_types::MountId, _generation: u64) {}
 }
 
@@ -125,11 +125,12 @@ impl PodRuntime {
             mounts: Mutex::default(),
             unwanted: Mutex::default(),
         });
-        let watched = Arc::downgrade(&runtime);
+        let (watched, heartbeat) = (Arc::downgrade(&runtime), Heartbeat::new()?);
         std::thread::Builder::new().name("node-keeper".into()).spawn(move || {
             let mut link = None;
             while let Some(runtime) = watched.upgrade() {
-                runtime.refill(&mut link);
+                heartbeat.beat();
+                runtime.refill(&mut link, &heartbeat);
                 drop(runtime);
                 super::pause(KEEPER_LOOK); // nothing tells when its socket is there again
             }
@@ -138,7 +139,7 @@ impl PodRuntime {
     }
 
     /// Gives everything to a node keeper that was restarted. `link` stays open as long as that keeper lives.
-    fn refill(&self, link: &mut Option<Channel>) {
+    fn refill(&self, link: &mut Option<Channel>, heartbeat: &Heartbeat) {
         use std::os::fd::AsFd;
         if let Some(channel) = link {
             if sys::readiness(channel.as_fd(), nix::poll::PollFlags::POLLIN, 0).is_none() {
@@ -154,7 +155,7 @@ impl PodRuntime {
                 return;
             }
         }
-        *link = Some(channel);
+        *link = heartbeat.give(&channel).is_ok().then_some(channel); // otherwise the next look begins again
     }
 
     fn state_of(&self, spec: &MountSpec) -> PathBuf {
@@ -169,7 +170,7 @@ impl PodRuntime {
 
     /// Gives the mount to the node keeper, too, and starts a thread that looks after it.
     async fn start_thread(&self, spec: &MountSpec, held: HeldMount, ending: bool) -> CsiResult<Arc<MountThread>> {
-        let journal_bytes = self.maker.order(spec)?.journal_bytes;
+        let journal_bytes = self.maker.request(spec)?.journal_bytes;
         let (state, _) = watch::channel(MountState::Waiting("its fuse pod is looked for".into()));
         let mount = Arc::new(MountThread {
             key: spec.key.clone(),
@@ -271,13 +272,13 @@ impl PodRuntime {
         let (keeper, key, base, state) =
             (self.keeper.clone(), spec.key.clone(), self.settings.base.clone(), self.state_of(spec));
         let path = self.finder.find(&spec.volume).await.ok().flatten();
-        let found = tokio::task::spawn_blocking(move || {
+        let found = crate::panics::spawn_blocking(move || {
             let has = |store: &Store| store.fd(items::names::FUSE).is_some();
             let host = path.and_then(|path| dial::dial(&base, &path).and_then(|host| host.all()).ok());
             let store = host.filter(has).or_else(|| keeper.items(&key).ok().filter(has));
             store.map_or(Ok(None), |store| HeldMount::adopt_ended(store, &state))
         });
-        let held = found.await.map_err(|e| Fault::unavailable(e.to_string()))?;
+        let held = found.await?;
         let held = held.map_err(|e| Fault::unavailable(format!("the end of {}: {e}", spec.name)))?;
         match held {
             Some(held) => self.start_thread(spec, held, true).await.map(Some),
@@ -288,7 +289,7 @@ impl PodRuntime {
     /// Items of a living mount, from the node keeper or else from the pod.
     async fn found(&self, spec: &MountSpec) -> Option<Store> {
         let (keeper, key) = (self.keeper.clone(), spec.key.clone());
-        let kept = tokio::task::spawn_blocking(move || keeper.items(&key)).await;
+        let kept = crate::panics::spawn_blocking(move || keeper.items(&key)).await;
         match kept {
             // The node keeper may still have an earlier mount that has ended.
             Ok(Ok(store)) if alive(&store) => return Some(store),
@@ -297,7 +298,7 @@ impl PodRuntime {
         }
         let path = self.finder.find(&spec.volume).await.ok().flatten()?;
         let base = self.settings.base.clone();
-        let asked = tokio::task::spawn_blocking(move || dial::dial(&base, &path)?.all()).await;
+        let asked = crate::panics::spawn_blocking(move || dial::dial(&base, &path)?.all()).await;
         asked.ok()?.ok().filter(alive)
     }
 }
@@ -305,15 +306,14 @@ impl PodRuntime {
 /// Removes the journal in `state` after an end that was not clean, unless something is pending there or a client still
 /// has it. A fenced mount often has no pod that could end it, and each would leave an empty journal on the node.
 async fn forget_empty(state: PathBuf) -> bool {
-    let looked = tokio::task::spawn_blocking(move || !places::in_use(&state) && HeldMount::forget_unheld(&state));
+    let looked = crate::panics::spawn_blocking(move || !places::in_use(&state) && HeldMount::forget_unheld(&state));
     looked.await.unwrap_or(false)
 }
 
 /// Does something with a mount on a thread of its own, because it waits for another process or the disk.
 async fn blocking(mount: &Arc<MountThread>, work: impl FnOnce(&MountThread) + Send + 'static) -> CsiResult<()> {
     let mount = mount.clone();
-    let done = tokio::task::spawn_blocking(move || work(&mount)).await;
-    done.map_err(|e| Fault::unavailable(e.to_string()))
+    crate::panics::spawn_blocking(move || work(&mount)).await
 }
 
 fn alive(store: &Store) -> bool {
@@ -331,24 +331,24 @@ impl Runtime for PodRuntime {
         if let Some(mount) = self.living(spec) {
             return self.served(spec, &mount).await;
         }
-        let order = self.maker.order(spec)?;
+        let request = self.maker.request(spec)?;
         let credential = self.maker.credential(spec).await?;
         if let Some(caches) = &self.settings.caches {
             caches.prepare(spec).await?;
         }
         let (mount_id, state) = (self.maker.mount_id(), self.state_of(spec));
-        let made = tokio::task::spawn_blocking(move || {
+        let made = crate::panics::spawn_blocking(move || {
             HeldMount::make(&HeldPlan {
-                mount: &order.settings,
+                mount: &request.settings,
                 state: &state,
-                journal_bytes: order.journal_bytes,
-                slots: order.slots,
-                spec: &order.spec,
+                journal_bytes: request.journal_bytes,
+                slots: request.slots,
+                spec: &request.spec,
                 mount_id,
                 credential: &credential,
             })
         });
-        let held = made.await.map_err(|e| Fault::unavailable(e.to_string()))?;
+        let held = made.await?;
         let held = held.map_err(|e| Fault::unavailable(format!("mounting volume {}: {e}", spec.name)))?;
         let mount = self.start_thread(spec, held, false).await?;
         self.served(spec, &mount).await
@@ -416,7 +416,7 @@ impl Runtime for PodRuntime {
         let journal = self.state_of(spec);
         let left =
             |why: &str| Unstaged::Parked(format!("{why}; what is not in the object store is in {}", journal.display()));
-        let (answer, clean) = match ended {
+        let (reply, clean) = match ended {
             Some(MountState::Ended(items::HostOutcome::Ended(0))) => (Unstaged::Flushed, true),
             Some(MountState::Ended(other)) => (left(&format!("the end was not clean ({other:?})")), false),
             _ => (left("the flush did not end in time"), false),
@@ -426,7 +426,7 @@ impl Runtime for PodRuntime {
         if !counted && forget_empty(journal).await {
             return Ok(Unstaged::Flushed);
         }
-        Ok(answer)
+        Ok(reply)
     }
 
     async fn collect(&self, wanted: &HashSet<String>) {
@@ -437,13 +437,13 @@ impl Runtime for PodRuntime {
             caches.set_mounted(wanted);
         }
         let keeper = self.keeper.clone();
-        let kept = tokio::task::spawn_blocking(move || keeper.keys()).await;
+        let kept = crate::panics::spawn_blocking(move || keeper.keys()).await;
         let Ok(Ok(kept)) = kept else { return }; // it is away; the next call looks again
         let here: HashSet<String> = self.mounts.lock().keys().cloned().collect();
         let unwanted: HashSet<String> = kept.into_iter().filter(|k| !wanted.contains(k) && !here.contains(k)).collect();
         let before = std::mem::replace(&mut *self.unwanted.lock(), unwanted.clone());
         let (keeper, gone) = (self.keeper.clone(), unwanted.intersection(&before).cloned().collect::<Vec<_>>());
-        let forgetting = tokio::task::spawn_blocking(move || {
+        let forgetting = crate::panics::spawn_blocking(move || {
             for key in gone {
                 // A living mount may belong to a volume whose record was lost.
                 if keeper.items(&key).is_ok_and(|store| alive(&store)) {

@@ -32,13 +32,13 @@ use tokio::time::Instant;
 pub(super) const RETRY: Duration = Duration::from_millis(20);
 /// A pod that has not been reached for so long waits for its turn, perhaps with many others on a busy node.
 const LONG_WAIT: Duration = Duration::from_secs(5);
-/// Between two questions for the pod's uid while it cannot be reached.
+/// Pause between two queries for the pod's uid while it cannot be reached.
 const ASK_AGAIN: Duration = Duration::from_millis(300);
 /// Between two looks at the state of a client that does not serve yet.
 const LOOK_STARTING_MS: u16 = 20;
 /// The same for one that serves.
 const LOOK_SERVING_MS: u16 = 1_000;
-/// Between two looks at the sizes of the journal, and between two questions to the masters.
+/// Pause between two checks of the sizes of the journal, and between two queries to the masters.
 const SELDOM: Duration = Duration::from_secs(1);
 /// Journals of a volume that may lie aside on a node. A fuse pod says when one has to, and each new one takes room on
 /// the node's disk.
@@ -63,9 +63,9 @@ pub trait HostFinder: Send + Sync + 'static {
 pub enum MountState {
     /// No client serves it; why.
     Waiting(String),
-    /// A client answers the kernel.
+    /// A client serves the kernel.
     Serving,
-    /// A client answers with errors until the unmount: the cluster has ended the session.
+    /// A client returns errors until the unmount: the cluster has ended the session.
     Poisoned,
     /// The mount has ended.
     Ended(HostOutcome),
@@ -190,7 +190,7 @@ impl MountThread {
                     self.link(path.as_deref());
                     if let Err(error) = self.attend(&host) {
                         tracing::debug!(volume = self.volume, %error, "the fuse pod's connection ended");
-                        super::super::pause(RETRY); // a pod that answers rubbish must not keep a core busy
+                        super::super::pause(RETRY); // a pod that replies with rubbish must not keep a core busy
                     }
                     (asked, missed) = (None, Instant::now());
                 }
@@ -387,9 +387,9 @@ impl MountThread {
         if !due(&mut self.asked.lock()) {
             return true;
         }
-        let question =
+        let query =
             async { tokio::time::timeout(RENEW_PATIENCE, self.maker.has_session(&self.name, self.generation)).await };
-        !matches!(self.runtime.block_on(question), Ok(Ok(false)))
+        !matches!(self.runtime.block_on(query), Ok(Ok(false)))
     }
 
     fn state_dir(&self) -> Option<PathBuf> {

@@ -1,5 +1,5 @@
-//! A fuse pod that was stopped, or answers nothing on purpose, holds up only the thread of its own mount; and what one
-//! that answers has counted is in the metrics.
+//! A fuse pod that was stopped, or deliberately never replies, holds up only the thread of its own mount. The counters
+//! of a pod that replies are in the metrics.
 
 mod hostile;
 
@@ -18,9 +18,9 @@ struct Maker;
 
 #[async_trait]
 impl MountMaker for Maker {
-    fn order(&self, _: &MountSpec) -> CsiResult<MountOrder> {
+    fn request(&self, _: &MountSpec) -> CsiResult<MountRequest> {
         let settings = MountSettings::new("/nowhere", "fusefs#v");
-        Ok(MountOrder { settings, spec: Vec::new(), journal_bytes: 1 << 20, slots: false })
+        Ok(MountRequest { settings, spec: Vec::new(), journal_bytes: 1 << 20, slots: false })
     }
     async fn credential(&self, _: &MountSpec) -> CsiResult<Vec<u8>> {
         Ok(b"fresh".to_vec())
@@ -80,7 +80,7 @@ fn runtime(dir: &Path) -> Arc<PodRuntime> {
     PodRuntime::new(settings, Arc::new(Maker), Arc::new(Finder), NodeKeeper::new(None)).unwrap()
 }
 
-/// Waits for the next question and does not answer it.
+/// Waits for the next query and does not reply to it.
 fn asked(listener: &OwnedFd) -> Channel {
     loop {
         assert!(sys::readiness(listener.as_fd(), nix::poll::PollFlags::POLLIN, 30_000).is_some(), "nobody comes");
@@ -101,7 +101,7 @@ async fn a_stopped_fuse_pod_holds_up_no_other_call() {
     let (stuck, _kernel) = held(&dir.path().join("state/stuck"));
     let spec = spec("stuck");
     let mount = runtime.start_thread(&spec, stuck, false).await.unwrap();
-    // The thread of this mount has asked the pod and waits for its answer.
+    // The thread of this mount has queried the pod and waits for its reply.
     let listener = Arc::new(listener);
     let waiting = {
         let listener = listener.clone();
@@ -121,7 +121,7 @@ async fn a_stopped_fuse_pod_holds_up_no_other_call() {
     assert_eq!(runtime.status(&spec).await, RuntimeStatus::Absent);
 }
 
-/// Ends the hand-over: only then a keeper answers others.
+/// Ends the hand-over: only then does a keeper reply to others.
 fn complete(keeper: &Channel) {
     let own = sys::pidfd(std::process::id()).unwrap();
     keeper.watch(own.as_fd(), own.as_fd(), None, &[]).unwrap();
@@ -130,7 +130,7 @@ fn complete(keeper: &Channel) {
 #[tokio::test]
 async fn what_a_client_has_counted_is_in_the_metrics_of_the_node() {
     let dir = tempfile::tempdir().unwrap();
-    // A keeper answers as the supervisor in a fuse pod does.
+    // A keeper replies as the supervisor in a fuse pod does.
     let (ours, theirs) = sys::pair().unwrap();
     let socket = dir.path().join("v.sock");
     let host = std::thread::spawn(move || server::run(&socket, Some(theirs)));

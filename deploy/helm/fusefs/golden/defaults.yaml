@@ -162,7 +162,7 @@ spec:
       app.kubernetes.io/name: fusefs
       app.kubernetes.io/instance: fusefs
       app.kubernetes.io/component: keeper
-  policyTypes: [Ingress, Egress]
+  policyTypes: [Ingress]
 ---
 # Nobody connects to fuse pods; they reach the servers and the object store.
 apiVersion: networking.k8s.io/v1
@@ -796,7 +796,7 @@ spec:
               - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
               - downwardAPI: {items: [{path: namespace, fieldRef: {apiVersion: v1, fieldPath: metadata.namespace}}]}
 ---
-# Holds a copy of every mount of the node. No token, no network, no rights.
+# Holds a copy of every mount of the node. It has no rights, and uses the network only to vouch for them while the node plugin is down.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -831,7 +831,6 @@ spec:
       serviceAccountName: fusefs-server
       automountServiceAccountToken: false
       enableServiceLinks: false
-      dnsPolicy: Default
       terminationGracePeriodSeconds: 5
       priorityClassName: system-node-critical
       nodeSelector:

@@ -142,7 +142,7 @@ spec:
       app.kubernetes.io/name: fusefs
       app.kubernetes.io/instance: fusefs
       app.kubernetes.io/component: keeper
-  policyTypes: [Ingress, Egress]
+  policyTypes: [Ingress]
 ---
 # Some clusters allow critical priority classes only where a quota names them.
 apiVersion: v1
@@ -633,7 +633,7 @@ spec:
               - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
               - downwardAPI: {items: [{path: namespace, fieldRef: {apiVersion: v1, fieldPath: metadata.namespace}}]}
 ---
-# Holds a copy of every mount of the node. No token, no network, no rights.
+# Holds a copy of every mount of the node. It has no rights, and uses the network only to vouch for them while the node plugin is down.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -668,7 +668,6 @@ spec:
       serviceAccountName: fusefs-server
       automountServiceAccountToken: false
       enableServiceLinks: false
-      dnsPolicy: Default
       terminationGracePeriodSeconds: 5
       priorityClassName: system-node-critical
       nodeSelector:

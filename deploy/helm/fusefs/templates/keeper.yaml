@@ -2,7 +2,7 @@
 {{- $full := include "fusefs.fullname" . }}
 {{- $v := .Values.keeper }}
 {{- $ids := dict "root" $ "component" "keeper" }}
-# Holds a copy of every mount of the node. No token, no network, no rights.
+# Holds a copy of every mount of the node. It has no rights, and uses the network only to vouch for them while the node plugin is down.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -26,7 +26,6 @@ spec:
       serviceAccountName: {{ include "fusefs.hostAccount" . }}
       automountServiceAccountToken: false
       enableServiceLinks: false
-      dnsPolicy: Default
       terminationGracePeriodSeconds: 5
       {{- include "fusefs.pullSecrets" . | nindent 6 }}
       {{- include "fusefs.placement" .Values.nodes | nindent 6 }}

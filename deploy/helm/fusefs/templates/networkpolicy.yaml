@@ -46,6 +46,7 @@ spec:
 {{- if .Values.csi.enabled }}
 {{- $closed := list "csi-controller" "csi-node" }}
 {{- if eq .Values.runtime "mountd" }}{{ $closed = append $closed "mountd" }}{{ end }}
+{{- if .Values.keeper.enabled }}{{ $closed = append $closed "keeper" }}{{ end }}
 {{- range $closed }}
 ---
 apiVersion: networking.k8s.io/v1
@@ -67,21 +68,6 @@ spec:
       ports:
         - {protocol: TCP, port: {{ include "fusefs.metricsPort" $ }}}
   {{- end }}
-{{- end }}
-{{- if .Values.keeper.enabled }}
----
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  name: {{ $full }}-keeper
-  namespace: {{ $ns }}
-  labels:
-    {{- include "fusefs.labels" (dict "root" $ "component" "keeper") | nindent 4 }}
-spec:
-  podSelector:
-    matchLabels:
-      {{- include "fusefs.selector" (dict "root" $ "component" "keeper") | nindent 6 }}
-  policyTypes: [Ingress, Egress]
 {{- end }}
 {{- if eq .Values.runtime "pod" }}
 ---

@@ -14,6 +14,7 @@
 {{- $args = append $args (printf "--encrypt=%s" (first .)) }}
 {{- if rest . }}{{ $args = append $args "--rekey" }}{{ end }}
 {{- end }}
+{{- if .whole }}{{ $args = append $args "--whole" }}{{ end }}
 {{- with .role }}{{ $args = append $args (printf "--role=%s" .) }}{{ end }}
 {{- with .sts }}{{ $args = append $args (printf "--sts=%s" .) }}{{ end }}
 {{- $content := include "fusefs.jobContent" (dict "root" $ "component" "store" "args" $args) }}

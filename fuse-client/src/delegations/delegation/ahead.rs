@@ -1,7 +1,7 @@
-//! Empty directories that the mount asks for before it needs them.
+//! Empty directories that the mount requests before it needs them.
 //!
-//! rmdir is answered here only if the mount has the directory and its parent. A program that removes many empty
-//! directories would wait for a commit with each. So from the second one on the mount asks for others beside it, too.
+//! rmdir is acknowledged locally only if the mount has the directory and its parent. A program that removes many empty
+//! directories would wait for a commit with each. So from the second one on the mount requests its siblings, too.
 //! It goes through the names of the parent once, so a parent that is full of other things costs little.
 //! A directory with a default ACL is not granted ahead, so its removal still costs a commit.
 
@@ -13,12 +13,12 @@ use fusefs_types::{
     ops::{DelegateEmpty, Delegated, Read, ReadReply},
 };
 
-/// Names that are looked at for one question.
+/// Names that are examined for one request.
 const LOOKS: u32 = 4 * DELEGATE_EMPTY_MAX as u32;
 
 impl DelegationState {
-    /// The partition is being asked for a directory in `parent` that is about to be removed. Returns the question for
-    /// others there, if one is to be asked. Operations on these wait until [`DelegationState::given_empty`].
+    /// A directory in `parent` that is about to be removed is being requested from the partition. Returns the request
+    /// for others there, if one is due. Operations on these wait until [`DelegationState::given_empty`].
     pub(in crate::delegations) fn begin_asking_ahead(
         &mut self,
         session: SessionId,
@@ -48,7 +48,7 @@ impl DelegationState {
         (!dirs.is_empty()).then_some(DelegateEmpty { dirs, known: self.number })
     }
 
-    /// The partition has answered that question, and has given these.
+    /// The partition has replied to the request for empty directories, and has granted these.
     pub(in crate::delegations) fn given_empty(&mut self, asked: &[Ino], all: &[Delegated], now: Now) {
         // What was given to a delegation that has ended since is free.
         for given in all.iter().filter(|given| asked.contains(&given.attr.ino)) {

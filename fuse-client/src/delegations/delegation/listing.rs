@@ -59,8 +59,8 @@ impl DelegationState {
         goes_on
     }
 
-    /// All names are here, and the default access control list, empty = there is none. False: the directory cannot be
-    /// answered for.
+    /// All names are here, and the default access control list, empty = there is none. Returns false if the directory
+    /// cannot be served locally.
     pub(in crate::delegations) fn listed(&mut self, given: &Delegated, default: &Bytes) -> bool {
         let goes_on = self.is_listing(given.attr.ino, given.attr.entry_version());
         let shadow = self.shadow.as_mut().filter(|_| goes_on);
@@ -83,9 +83,9 @@ impl DelegationState {
         }
     }
 
-    /// Changes that were answered in a directory, if this mount has it and does not return it already.
-    pub(in crate::delegations) fn answered_in(&self, dir: Ino) -> Option<u32> {
-        self.dirs.get(&dir).filter(|dir| !dir.returning).map(|dir| dir.answered)
+    /// Write-behind changes that were made in a directory, if this mount has it and is not returning it already.
+    pub(in crate::delegations) fn write_behind_in(&self, dir: Ino) -> Option<u32> {
+        self.dirs.get(&dir).filter(|dir| !dir.returning).map(|dir| dir.write_behind)
     }
 
     /// Directories in this one that this mount has for itself, whatever their names are.
@@ -108,13 +108,13 @@ impl DelegationState {
         }
     }
 
-    /// The operation with this order is about a file that may have names in other directories.
+    /// The operation with this order number is about a file that may have names in other directories.
     pub(in crate::delegations) fn linked(&mut self, order: u64) {
         self.linked = order;
     }
 
-    /// Order up to which the partition must have come to answer this question, 0 = it may have heard of nothing. By
-    /// another name a question finds files whose attributes are about to change.
+    /// The order number that the partition must have reached to serve this query, 0 = it need not have received
+    /// anything. Under another name, a query can find files whose attributes are about to change.
     pub(in crate::delegations) fn needed_for(&self, read: &Read) -> u64 {
         let by_name = matches!(read, Read::Lookup { .. } | Read::ReadDir { .. }) && !self.is_applied(self.linked);
         self.last_order_of(read.route().ino).max(if by_name { self.linked } else { 0 })
@@ -125,7 +125,7 @@ impl DelegationState {
         self.shadow.as_ref().is_some_and(|shadow| shadow.knows(ino))
     }
 
-    /// A partition has told these attributes: see [`fusefs_meta_state::Shadow::heed`].
+    /// A partition has reported these attributes: see [`fusefs_meta_state::Shadow::heed`].
     pub(in crate::delegations) fn heed(&mut self, attr: &Attr) {
         if let Some(shadow) = &mut self.shadow {
             shadow.heed(attr);

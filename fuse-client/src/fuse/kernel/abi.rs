@@ -173,8 +173,6 @@ pub(crate) mod notify {
     pub(crate) const STORE: i32 = 4;
     pub(crate) const DELETE: i32 = 6;
     pub(crate) const RESEND: i32 = 7;
-    /// Flag of INVAL_ENTRY: only end the entry's validity.
-    pub(crate) const EXPIRE_ONLY: u32 = 1 << 0;
 }
 
 /// The message ended before its struct did.

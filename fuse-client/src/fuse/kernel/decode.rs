@@ -36,7 +36,7 @@ impl Header {
     pub fn resent(&self) -> bool {
         self.raw_unique & UNIQUE_RESEND != 0
     }
-    /// The kernel waits for no answer to this request, and it may overtake others (PROTOCOL 16).
+    /// The kernel waits for no reply to this request, and it may overtake others (PROTOCOL 16).
     pub fn unanswered(&self) -> bool {
         matches!(self.opcode, op::FORGET | op::BATCH_FORGET | op::INTERRUPT | op::NOTIFY_REPLY)
     }
@@ -178,7 +178,7 @@ pub struct CopyIn {
     pub to: u64,
     /// Bytes.
     pub len: u64,
-    /// The answer has 64 bits.
+    /// The reply has 64 bits.
     pub wide: bool,
 }
 
@@ -187,7 +187,7 @@ pub struct CopyIn {
 pub struct IoctlIn<'a> {
     /// What is asked for.
     pub command: u32,
-    /// Bytes that the answer may have.
+    /// Bytes that the reply may have.
     pub room: u32,
     /// What the caller passes.
     pub data: &'a [u8],

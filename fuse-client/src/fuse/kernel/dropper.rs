@@ -1,8 +1,8 @@
 //! A process that has the kernel drop pages of files, in place of the client.
 //!
 //! The kernel locks each page that it drops, and waits for a read or write of that page which is under way. Only the
-//! answer ends this wait, not even SIGKILL does. So a client that is killed while it waits there stays until its
-//! successor gives the answer, and the successor waits for the journal, which the dead client holds: for ever. This
+//! reply ends this wait, not even SIGKILL does. So a client that is killed while it waits there stays until its
+//! successor sends the reply, and the successor waits for the journal, which the dead client holds: for ever. This
 //! process has nothing that a successor needs, and little memory. It ends when its client has ended.
 
 use super::withheld;
@@ -29,7 +29,7 @@ use std::{
 
 /// The first word on the command line of this process.
 const WORD: &str = "page-dropper";
-/// Bytes of the number that a question and its answer have.
+/// Bytes of the number that a request and its reply have.
 const NUMBER: usize = 8;
 /// Most bytes of a message for the kernel, with a name.
 const MESSAGE_MAX: usize = 64 + 256;
@@ -56,19 +56,19 @@ pub fn run_if_asked() -> bool {
 struct Served {
     client: OwnedFd,
     kernel: File,
-    /// Threads that wait for a question.
+    /// Threads that wait for a request.
     idle: AtomicUsize,
     threads: AtomicUsize,
 }
 
 impl Served {
-    /// Answers questions until the client has ended. Before a thread goes to the kernel it makes sure that another one
+    /// Serves requests until the client has ended. Before a thread goes to the kernel it makes sure that another one
     /// listens.
     fn serve(self: &Arc<Self>) {
-        let mut question = [0; NUMBER + MESSAGE_MAX];
+        let mut query = [0; NUMBER + MESSAGE_MAX];
         loop {
             self.idle.fetch_add(1, Ordering::AcqRel);
-            let received = sys::receive(self.client.as_fd(), &mut question);
+            let received = sys::receive(self.client.as_fd(), &mut query);
             let last = self.idle.fetch_sub(1, Ordering::AcqRel) == 1;
             let len = match received {
                 Ok((len, _)) if len > NUMBER => len,
@@ -80,12 +80,12 @@ impl Served {
                 // If it fails, this thread comes back.
                 let _ = thread::Builder::new().stack_size(STACK).spawn(move || next.serve());
             }
-            let error = match withheld::write(&self.kernel, &question[NUMBER..len]) {
+            let error = match withheld::write(&self.kernel, &query[NUMBER..len]) {
                 Ok(()) => 0,
                 Err(e) => e.raw_os_error().unwrap_or(libc::EIO),
             };
-            let answer = [&question[..NUMBER], &error.to_ne_bytes()].concat();
-            let _ = sys::send(self.client.as_fd(), &answer, &[]); // fails when the client has ended
+            let reply = [&query[..NUMBER], &error.to_ne_bytes()].concat();
+            let _ = sys::send(self.client.as_fd(), &reply, &[]); // fails when the client has ended
         }
     }
 }
@@ -162,7 +162,7 @@ impl Drop for PageDropper {
 impl Running {
     /// Sends a message, and returns the channel for the kernel's result, which closes if the process ends first.
     fn ask(&self, message: &[u8], flags: MsgFlags) -> Option<oneshot::Receiver<io::Result<()>>> {
-        let (sender, answer) = oneshot::channel();
+        let (sender, reply) = oneshot::channel();
         let number = {
             let mut asked = self.asked.lock();
             if asked.over {
@@ -173,22 +173,22 @@ impl Running {
             asked.waiting.insert(number, sender);
             number
         };
-        let question = [&number.to_ne_bytes(), message].concat();
-        if let Err(error) = socket::send(self.socket.as_raw_fd(), &question, flags | MsgFlags::MSG_NOSIGNAL) {
+        let query = [&number.to_ne_bytes(), message].concat();
+        if let Err(error) = socket::send(self.socket.as_raw_fd(), &query, flags | MsgFlags::MSG_NOSIGNAL) {
             tracing::debug!(%error, "the process that drops pages");
             self.asked.lock().waiting.remove(&number);
             return None;
         }
-        Some(answer)
+        Some(reply)
     }
 
-    /// Passes answers on until the process has ended.
+    /// Passes replies on until the process has ended.
     fn listen(&self, mut child: Child) {
-        let mut answer = [0; NUMBER + 4];
+        let mut reply = [0; NUMBER + 4];
         loop {
-            match sys::receive(self.socket.as_fd(), &mut answer) {
-                Ok((len, _)) if len == answer.len() => {
-                    let (number, error) = answer.split_at(NUMBER);
+            match sys::receive(self.socket.as_fd(), &mut reply) {
+                Ok((len, _)) if len == reply.len() => {
+                    let (number, error) = reply.split_at(NUMBER);
                     let number = u64::from_ne_bytes(number.try_into().unwrap_or_default());
                     let error = i32::from_ne_bytes(error.try_into().unwrap_or_default());
                     if let Some(waiting) = self.asked.lock().waiting.remove(&number) {

@@ -1,7 +1,7 @@
 //! Bodies of replies.
 
 use super::abi::{self, DIRENT, ENTRY, Out, fopen};
-use crate::vfs::{DirItem, EntryAnswer, FsStat, OpenAnswer, handle::OpenTable};
+use crate::vfs::{DirItem, EntryReply, FsStat, OpenReply, handle::OpenTable};
 use fusefs_types::{Attr, FsError, Ino, limits, users::MountUsers};
 use std::{sync::Arc, time::Duration};
 
@@ -31,6 +31,14 @@ fn folded(number: u64) -> u64 {
         taken @ (0 | 1) => u64::from(!taken),
         free => u64::from(free),
     }
+}
+
+/// Reply to a failed LOOKUP of a directory that the kernel has. After an error Linux would drop the dentry and detach
+/// all mounts below it. Nothing in this reply is valid, so the GETATTR that follows gets the error instead.
+pub(super) fn unconfirmed_directory_out(ino: Ino) -> Out {
+    let mut out = Out::default();
+    out.u64(ino.0).zeros(32).u64(ino.0).zeros(52).u32(libc::S_IFDIR).u32(1).zeros(20);
+    out
 }
 
 impl Root {
@@ -88,13 +96,13 @@ impl Root {
     }
 
     /// Reply to LOOKUP, MKDIR, LINK and the like.
-    pub(crate) fn entry_out(self, e: &EntryAnswer, all: &Generations) -> Out {
+    pub(crate) fn entry_out(self, e: &EntryReply, all: &Generations) -> Out {
         let mut out = Out::default();
         self.entry(&mut out, e, all);
         out
     }
 
-    fn entry(self, out: &mut Out, e: &EntryAnswer, all: &Generations) {
+    fn entry(self, out: &mut Out, e: &EntryReply, all: &Generations) {
         let open = all.0.as_ref().filter(|_| e.attr.kind == fusefs_types::FileKind::Regular);
         let generation = open.map_or(0, |open| open.tell_generation(e.attr.ino));
         out.u64(self.node(e.attr.ino)).u64(generation.into()).u64(e.entry_ttl.as_secs()).u64(e.attr_ttl.as_secs());
@@ -103,7 +111,7 @@ impl Root {
     }
 
     /// Reply to CREATE.
-    pub(crate) fn created_out(self, e: &EntryAnswer, o: &OpenAnswer, all: &Generations) -> Out {
+    pub(crate) fn created_out(self, e: &EntryReply, o: &OpenReply, all: &Generations) -> Out {
         let mut out = self.entry_out(e, all);
         opened(&mut out, o);
         out
@@ -144,14 +152,14 @@ pub(crate) fn absent_out(ttl: Duration) -> Out {
     out
 }
 
-fn opened(out: &mut Out, o: &OpenAnswer) {
+fn opened(out: &mut Out, o: &OpenReply) {
     let keep = if o.keep_cache { fopen::KEEP_CACHE } else { 0 };
     let direct = if o.direct_io { fopen::DIRECT_IO } else { 0 };
     out.u64(o.fh).u32(keep | direct).u32(0);
 }
 
 /// Reply to OPEN and OPENDIR.
-pub(crate) fn opened_out(o: &OpenAnswer) -> Out {
+pub(crate) fn opened_out(o: &OpenReply) -> Out {
     let mut out = Out::default();
     opened(&mut out, o);
     out
@@ -233,8 +241,8 @@ mod tests {
     #[test]
     fn replies_have_the_kernels_sizes() {
         let root = Root(Ino(1), MountUsers::default(), false);
-        let e = EntryAnswer { attr: attr(), attr_ttl: Duration::from_secs(1), entry_ttl: Duration::from_secs(2) };
-        let o = OpenAnswer { fh: 1, keep_cache: true, direct_io: false };
+        let e = EntryReply { attr: attr(), attr_ttl: Duration::from_secs(1), entry_ttl: Duration::from_secs(2) };
+        let o = OpenReply { fh: 1, keep_cache: true, direct_io: false };
         for (out, size) in [
             (root.attr_out(&attr(), Duration::ZERO), 104),
             (root.statx_out(&attr(), Duration::ZERO), 288),

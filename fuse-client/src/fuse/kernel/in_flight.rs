@@ -6,7 +6,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 /// Interrupts remembered for requests that another reader has read and that do not wait in the runtime yet. Some are
-/// answered without waiting: their interrupts stay until later ones need the room.
+/// served without waiting: their interrupts stay until later ones need the room.
 const EARLY_MAX: usize = 256;
 
 /// Requests that wait in the runtime, for INTERRUPT to find.

@@ -21,9 +21,8 @@ const STACK_DEPTH: u32 = 1;
 
 /// Format of [`InitRecord`].
 const RECORD_VERSION: u8 = 2;
-/// The same format without HANDLE_KILLPRIV_V2. Clients that know only this version would leave privileges on changed
-/// files, so they must refuse the other one.
-const RECORD_VERSION_PORTABLE: u8 = 1;
+/// The same format without HANDLE_KILLPRIV_V2: on kernels before 5.11, and in fuse pods of release b7cace5d.
+const RECORD_VERSION_KERNEL_CLEARS: u8 = 1;
 /// Version, layout bits, length of the reply.
 const RECORD_HEAD: usize = 4;
 /// Offset of `flags` in `fuse_init_out`.
@@ -71,22 +70,6 @@ pub struct InitOptions {
     pub callers: bool,
 }
 
-/// What a handshake asks of the kernel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct InitRequest {
-    /// The mount's options.
-    pub options: InitOptions,
-    /// Every client version must be able to resume the mount. The kernel then clears privileges by itself, which costs
-    /// a GETXATTR before each write.
-    pub portable: bool,
-}
-
-impl From<InitOptions> for InitRequest {
-    fn from(options: InitOptions) -> InitRequest {
-        InitRequest { options, portable: false }
-    }
-}
-
 /// The negotiated INIT, opaque to the keeper: version, layout bits and the reply as the kernel got it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitRecord(pub Bytes);
@@ -106,7 +89,7 @@ impl InitRecord {
         let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the INIT record is damaged or of a newer version");
         let (head, reply) = self.0.split_at_checked(RECORD_HEAD).ok_or_else(damaged)?;
         let len = usize::from(u16::from_le_bytes([head[2], head[3]]));
-        if ![RECORD_VERSION_PORTABLE, RECORD_VERSION].contains(&head[0]) || reply.len() != len {
+        if ![RECORD_VERSION_KERNEL_CLEARS, RECORD_VERSION].contains(&head[0]) || reply.len() != len {
             return Err(damaged());
         }
         let has = |bit: u8| head[1] & bit != 0;
@@ -135,7 +118,7 @@ pub struct Negotiated {
 }
 
 impl Negotiated {
-    /// Whether the kernel keeps file locks by itself, so that no client hears of them.
+    /// Whether the kernel keeps file locks by itself, so that no client learns of them.
     pub(crate) fn has_local_locks(&self) -> bool {
         let flags = self.reply.get(REPLY_FLAGS_AT..).and_then(<[u8]>::first_chunk);
         flags.is_some_and(|flags| u64::from(u32::from_ne_bytes(*flags)) & LOCKS == 0)
@@ -147,7 +130,7 @@ impl Negotiated {
         flags.is_some_and(|flags| (u64::from(u32::from_ne_bytes(*flags)) << 32) & init::DIRECT_IO_ALLOW_MMAP != 0)
     }
 
-    /// The whole answer to an INIT that is read (again).
+    /// The whole reply to an INIT that is read (again).
     pub fn reply(&self, raw_unique: u64) -> Vec<u8> {
         let mut out = Out::default();
         out.put(&self.reply);
@@ -155,8 +138,8 @@ impl Negotiated {
     }
 }
 
-/// Answer to an INIT.
-enum InitAnswer {
+/// Reply to an INIT.
+enum InitReply {
     /// Settled.
     Record(InitRecord),
     /// The kernel speaks a newer major version and asks again in ours.
@@ -165,21 +148,19 @@ enum InitAnswer {
     Refused,
 }
 
-fn negotiate(asked: &InitIn, request: impl Into<InitRequest>) -> InitAnswer {
-    let InitRequest { options, portable } = request.into();
+fn negotiate(asked: &InitIn, options: InitOptions) -> InitReply {
     if asked.major > abi::MAJOR {
-        return InitAnswer::AskAgain;
+        return InitReply::AskAgain;
     }
     if asked.major < abi::MAJOR || asked.minor < abi::MINOR_MIN {
-        return InitAnswer::Refused;
+        return InitReply::Refused;
     }
     let without = if options.callers { init::ALLOW_IDMAP } else { 0 };
     let syncfs = if asked.minor >= abi::MINOR_SYNCFS { init::HAS_SYNCFS } else { 0 };
-    let privileges = if portable { 0 } else { init::HANDLE_KILLPRIV_V2 };
-    let wanted = WANTED & !without | syncfs | privileges | if options.locks { LOCKS } else { 0 };
+    let wanted = WANTED & !without | syncfs | init::HANDLE_KILLPRIV_V2 | if options.locks { LOCKS } else { 0 };
     let flags = wanted & asked.flags;
     // The kernel asked when it mounted. Since then the mounting process has raised the read-ahead, and the kernel takes
-    // the smaller one of that and of this answer: so the answer never lowers it below one request.
+    // the smaller one of that and of this reply: so the reply never lowers it below one request.
     let read_ahead = asked.max_readahead.max(IO_BYTES);
     let mut out = Out::default();
     out.u32(abi::MAJOR).u32(abi::MINOR).u32(read_ahead).u32(flags as u32);
@@ -190,12 +171,12 @@ fn negotiate(asked: &InitIn, request: impl Into<InitRequest>) -> InitAnswer {
     let layout = bit(init::SETXATTR_EXT, LAYOUT_SETXATTR_EXT)
         | bit(init::POSIX_ACL, LAYOUT_POSIX_ACL)
         | bit(init::HAS_RESEND, LAYOUT_RESEND);
-    let version = if flags & init::HANDLE_KILLPRIV_V2 == 0 { RECORD_VERSION_PORTABLE } else { RECORD_VERSION };
-    InitAnswer::Record(InitRecord::new(version, layout, out.body()))
+    let version = if flags & init::HANDLE_KILLPRIV_V2 == 0 { RECORD_VERSION_KERNEL_CLEARS } else { RECORD_VERSION };
+    InitReply::Record(InitRecord::new(version, layout, out.body()))
 }
 
-/// Reads INIT from a fresh device and answers it; an error when an earlier process did. `keep` stores the record BEFORE
-/// the reply is written: so after a crash the next client either finds INIT unanswered or knows the answer.
+/// Reads INIT from a fresh device and replies to it. It fails if an earlier process did. `keep` stores the record
+/// BEFORE the reply is written, so after a crash the next client either finds INIT pending or knows the reply.
 pub fn handshake(fd: BorrowedFd<'_>, keep: impl FnOnce(&InitRecord) -> io::Result<()>) -> io::Result<InitRecord> {
     handshake_with(fd, InitOptions::default(), keep)
 }
@@ -203,17 +184,17 @@ pub fn handshake(fd: BorrowedFd<'_>, keep: impl FnOnce(&InitRecord) -> io::Resul
 /// As [`handshake`], with options. EPROTO when the kernel is too old (before Linux 5.4); the mount is then dead.
 pub fn handshake_with(
     fd: BorrowedFd<'_>,
-    options: impl Into<InitRequest>,
+    options: InitOptions,
     keep: impl FnOnce(&InitRecord) -> io::Result<()>,
 ) -> io::Result<InitRecord> {
     let device = File::from(fd.try_clone_to_owned()?);
     // The kernel sends INIT again if an earlier process read it and died. Kernels without RESEND refuse this message,
     // and such an INIT is lost.
     let _ = (&device).write(&resend());
-    private(&device, options.into(), keep)
+    private(&device, options, keep)
 }
 
-/// An earlier process has read INIT, and no record of its answer is left.
+/// An earlier process has read INIT, and no record of its reply is left.
 fn lost() -> io::Error {
     io::Error::other("INIT was answered by a process that is gone, and nobody knows how")
 }
@@ -228,18 +209,18 @@ fn expected(device: &File) -> io::Result<()> {
 /// the next process finds it if this one dies before the reply is written.
 pub fn handshake_in_slots(
     fd: BorrowedFd<'_>,
-    options: impl Into<InitRequest>,
+    options: InitOptions,
     file: SlotFile,
     always: bool,
     keep: impl FnOnce(&InitRecord) -> io::Result<()>,
 ) -> io::Result<InitRecord> {
-    let (device, options) = (File::from(fd.try_clone_to_owned()?), options.into());
+    let device = File::from(fd.try_clone_to_owned()?);
     if !always && (&device).write(&resend()).is_ok() {
         return private(&device, options, keep);
     }
     let (slots, mut keep) = (Slots::open(file)?, Some(keep));
     for mut held in slots.occupied()? {
-        let record = answer(&device, held.message(), options, &mut keep)?;
+        let record = reply(&device, held.message(), options, &mut keep)?;
         held.release();
         if let Some(record) = record {
             return Ok(record);
@@ -256,7 +237,7 @@ pub fn handshake_in_slots(
         if retried(&device, read)?.is_none() {
             continue;
         }
-        let record = answer(&device, held.message(), options, &mut keep)?;
+        let record = reply(&device, held.message(), options, &mut keep)?;
         held.release();
         if let Some(record) = record {
             return Ok(record);
@@ -266,7 +247,7 @@ pub fn handshake_in_slots(
 
 fn private(
     mut device: &File,
-    options: InitRequest,
+    options: InitOptions,
     keep: impl FnOnce(&InitRecord) -> io::Result<()>,
 ) -> io::Result<InitRecord> {
     let (mut buffer, mut keep) = (Pinned::new(abi::REQUEST_BYTES)?, Some(keep));
@@ -275,7 +256,7 @@ fn private(
         let read = device.read(buffer.ready()?);
         let Some(n) = retried(device, read)? else { continue };
         let message = buffer.bytes().get(..n).unwrap_or_default();
-        if let Some(record) = answer(device, message, options, &mut keep)? {
+        if let Some(record) = reply(device, message, options, &mut keep)? {
             return Ok(record);
         }
     }
@@ -297,11 +278,11 @@ fn retried(device: &File, read: io::Result<usize>) -> io::Result<Option<usize>> 
     }
 }
 
-/// Answers one message. None = INIT is still to come. `keep` is used up by the record.
-fn answer(
+/// Replies to one message. None = INIT is still to come. `keep` is used up by the record.
+fn reply(
     mut device: &File,
     message: &[u8],
-    options: InitRequest,
+    options: InitOptions,
     keep: &mut Option<impl FnOnce(&InitRecord) -> io::Result<()>>,
 ) -> io::Result<Option<InitRecord>> {
     let Ok(header) = Header::parse(message) else { return Ok(None) };
@@ -311,25 +292,25 @@ fn answer(
         return Err(lost());
     };
     match negotiate(&asked, options) {
-        InitAnswer::Record(record) => {
+        InitReply::Record(record) => {
             keep.take().map_or(Ok(()), |keep| keep(&record))?;
             device.write_all(&record.open()?.reply(header.raw_unique))?;
             Ok(Some(record))
         }
-        InitAnswer::AskAgain => {
+        InitReply::AskAgain => {
             let mut out = Out::default();
             out.u32(abi::MAJOR).u32(abi::MINOR).zeros(56);
             device.write_all(out.finish(0, header.raw_unique, 0))?;
             Ok(None)
         }
-        InitAnswer::Refused => {
+        InitReply::Refused => {
             let _ = device.write(Out::default().finish(-libc::EPROTO, header.raw_unique, 0));
             Err(io::Error::from_raw_os_error(libc::EPROTO))
         }
     }
 }
 
-/// The message that asks the kernel to send again what earlier processes read and did not answer.
+/// The message that asks the kernel to send again what earlier processes read and did not reply to.
 pub(super) fn resend() -> [u8; abi::OUT_HEADER] {
     let mut message = [0; abi::OUT_HEADER];
     message.copy_from_slice(Out::default().finish(notify::RESEND, 0, 0));
@@ -349,7 +330,7 @@ mod tests {
     /// Checks: PROTOCOL 43.
     #[test]
     fn only_what_the_kernel_has_is_taken_and_the_reply_has_its_size() {
-        let InitAnswer::Record(record) = negotiate(&ask(u64::MAX), InitOptions::default()) else { panic!() };
+        let InitReply::Record(record) = negotiate(&ask(u64::MAX), InitOptions::default()) else { panic!() };
         let open = record.open().unwrap();
         assert!(open.layout.setxattr_ext && open.posix_acl && open.resend);
         assert_eq!(open.reply(9).len(), 80);
@@ -359,14 +340,14 @@ mod tests {
         for never in [1u64 << 3, 1 << 16, 1 << 31] {
             assert_eq!(u64::from(flags) & never, 0);
         }
-        let InitAnswer::Record(plain) = negotiate(&ask(init::BIG_WRITES), InitOptions { locks: true, callers: false })
+        let InitReply::Record(plain) = negotiate(&ask(init::BIG_WRITES), InitOptions { locks: true, callers: false })
         else {
             panic!()
         };
         let open = plain.open().unwrap();
         assert!(!open.layout.setxattr_ext && !open.resend);
         assert_eq!(open.reply[12..16], (init::BIG_WRITES as u32).to_ne_bytes());
-        let InitAnswer::Record(locks) = negotiate(&ask(u64::MAX), InitOptions { locks: true, callers: false }) else {
+        let InitReply::Record(locks) = negotiate(&ask(u64::MAX), InitOptions { locks: true, callers: false }) else {
             panic!()
         };
         let flags = u32::from_ne_bytes(locks.open().unwrap().reply[12..16].try_into().unwrap());
@@ -377,7 +358,7 @@ mod tests {
     fn the_kernel_names_all_callers_where_they_count() {
         let idmap = |callers| {
             let options = InitOptions { locks: true, callers };
-            let InitAnswer::Record(record) = negotiate(&ask(u64::MAX), options) else { panic!() };
+            let InitReply::Record(record) = negotiate(&ask(u64::MAX), options) else { panic!() };
             let high = u32::from_ne_bytes(record.open().unwrap().reply[32..36].try_into().unwrap());
             u64::from(high) << 32 & init::ALLOW_IDMAP != 0
         };
@@ -387,8 +368,8 @@ mod tests {
     #[test]
     fn syncfs_is_requested_where_the_kernel_offers_it() {
         let requested = |minor, flags| {
-            let answer = negotiate(&InitIn { minor, ..ask(flags) }, InitOptions::default());
-            let InitAnswer::Record(record) = answer else { panic!() };
+            let reply = negotiate(&InitIn { minor, ..ask(flags) }, InitOptions::default());
+            let InitReply::Record(record) = reply else { panic!() };
             let high = u32::from_ne_bytes(record.open().unwrap().reply[32..36].try_into().unwrap());
             u64::from(high) << 32 & init::HAS_SYNCFS != 0
         };
@@ -397,44 +378,39 @@ mod tests {
         assert!(!requested(46, u64::MAX), "the bit is not defined in this version");
     }
 
-    /// Released clients resume records of version 1 only.
     /// Checks: PROTOCOL 43.
     #[test]
     fn the_record_tells_whether_direct_handles_can_be_mapped() {
         for (offered, maps) in [(u64::MAX, true), (!init::DIRECT_IO_ALLOW_MMAP, false)] {
-            let InitAnswer::Record(record) = negotiate(&ask(offered), InitRequest::from(InitOptions::default())) else {
-                panic!()
-            };
+            let InitReply::Record(record) = negotiate(&ask(offered), InitOptions::default()) else { panic!() };
             assert_eq!(record.open().unwrap().maps_direct_handles(), maps);
         }
     }
 
     #[test]
-    fn only_a_record_that_older_clients_refuse_leaves_privileges_to_the_client() {
-        let negotiated = |offered, portable| {
-            let request = InitRequest { options: InitOptions::default(), portable };
-            let InitAnswer::Record(record) = negotiate(&ask(offered), request) else { panic!() };
+    fn the_record_tells_whether_the_client_clears_privileges() {
+        let negotiated = |offered| {
+            let InitReply::Record(record) = negotiate(&ask(offered), InitOptions::default()) else { panic!() };
             let open = record.open().unwrap();
             let flags = u32::from_ne_bytes(open.reply[12..16].try_into().unwrap());
             (record.0[0], open.clears_privileges, flags & 1 << 28 != 0)
         };
-        assert_eq!(negotiated(u64::MAX, false), (2, true, true));
-        assert_eq!(negotiated(u64::MAX, true), (1, false, false));
-        assert_eq!(negotiated(!(1 << 28), false), (1, false, false), "before Linux 5.11");
+        assert_eq!(negotiated(u64::MAX), (2, true, true));
+        assert_eq!(negotiated(!(1 << 28)), (1, false, false), "before Linux 5.11");
     }
 
     #[test]
     fn other_versions_are_told_apart() {
         let with = |major, minor| negotiate(&InitIn { major, minor, ..ask(0) }, InitOptions::default());
-        assert!(matches!(with(8, 0), InitAnswer::AskAgain));
-        assert!(matches!(with(6, 99), InitAnswer::Refused));
-        assert!(matches!(with(7, 30), InitAnswer::Refused));
-        assert!(matches!(with(7, 99), InitAnswer::Record(_)));
+        assert!(matches!(with(8, 0), InitReply::AskAgain));
+        assert!(matches!(with(6, 99), InitReply::Refused));
+        assert!(matches!(with(7, 30), InitReply::Refused));
+        assert!(matches!(with(7, 99), InitReply::Record(_)));
     }
 
     #[test]
     fn a_damaged_record_is_refused() {
-        let InitAnswer::Record(record) = negotiate(&ask(u64::MAX), InitOptions::default()) else { panic!() };
+        let InitReply::Record(record) = negotiate(&ask(u64::MAX), InitOptions::default()) else { panic!() };
         for len in 0..record.0.len() {
             assert!(InitRecord(record.0.slice(..len)).open().is_err());
         }

@@ -1,15 +1,15 @@
-//! Answers other commands that ask what this mount is doing (`fusefs top`, `fusefs stats`, `fusefs trace`), or to fetch
-//! files (`fusefs warm`). No request of the kernel waits for them.
+//! Serves other commands that query what this mount is doing (`fusefs top`, `fusefs stats`, `fusefs trace`), or ask it
+//! to fetch files (`fusefs warm`). No request of the kernel waits for them.
 
 use super::paths::InodeNames;
 use super::server::KernelServer;
-use super::trace::{AnsweredRequest, TraceReader};
+use super::trace::{CompletedRequest, TraceReader};
 use crate::{times::Times, vfs::Vfs};
 use fusefs_data_path::disk_cache::DiskStats;
 use fusefs_mount_host::{
     counts::MountCounts,
     dirs::client_socket,
-    live::{FileRange, LiveQuestion, QUESTION_BYTES_MAX, TraceBatch, TracedCall, WARM_RANGES_MAX, Warmed},
+    live::{FileRange, LiveQuery, QUERY_BYTES_MAX, TraceBatch, TracedCall, WARM_RANGES_MAX, Warmed},
     sys,
 };
 use fusefs_types::{FsError, Ino};
@@ -29,11 +29,11 @@ use std::{
 
 /// Commands that look on at the same time.
 const READERS_MAX: usize = 16;
-/// How long a command may take for its question.
-const QUESTION_MS: u16 = 1_000;
-/// Between two looks for requests that a trace has not told yet.
+/// How long a command may take for its query.
+const QUERY_MS: u16 = 1_000;
+/// The interval between two checks for requests that a trace has not reported yet.
 const TURN_MS: u16 = 50;
-/// Requests that are told in one turn.
+/// Requests that are reported in one turn.
 const TURN_MAX: usize = 1024;
 /// Files that are fetched at the same time for one command.
 const WARMED_AT_ONCE: usize = 8;
@@ -79,13 +79,13 @@ pub(super) fn counter(server: &Arc<KernelServer>, takeovers: u64) -> Counter {
     })
 }
 
-/// The mount answers questions until this is dropped.
-pub struct LiveAnswers {
+/// The mount serves queries until this is dropped.
+pub struct LiveServer {
     socket: PathBuf,
     ended: Arc<AtomicBool>,
 }
 
-impl Drop for LiveAnswers {
+impl Drop for LiveServer {
     fn drop(&mut self) {
         self.ended.store(true, Ordering::Release);
         let _ = sys::connect_to(&self.socket); // wakes the thread that listens
@@ -93,8 +93,8 @@ impl Drop for LiveAnswers {
     }
 }
 
-/// What the threads that answer share.
-struct Answering {
+/// What the serving threads share.
+struct LiveState {
     server: Weak<KernelServer>,
     counter: Counter,
     ended: Arc<AtomicBool>,
@@ -102,17 +102,17 @@ struct Answering {
 }
 
 /// Begins to listen in the mount's runtime directory.
-pub(super) fn listen(server: &Arc<KernelServer>, counter: Counter, runtime: &Path) -> io::Result<LiveAnswers> {
+pub(super) fn listen(server: &Arc<KernelServer>, counter: Counter, runtime: &Path) -> io::Result<LiveServer> {
     let (socket, ended) = (client_socket(runtime), Arc::new(AtomicBool::new(false)));
     let _ = std::fs::remove_file(&socket); // of the client before this one, which is dead
     let listener = sys::listener(&socket)?;
     let (server, readers) = (Arc::downgrade(server), AtomicUsize::new(0));
-    let answering = Arc::new(Answering { server, counter, ended: ended.clone(), readers });
-    std::thread::Builder::new().name("live".into()).spawn(move || answering.listen(&listener))?;
-    Ok(LiveAnswers { socket, ended })
+    let replying = Arc::new(LiveState { server, counter, ended: ended.clone(), readers });
+    std::thread::Builder::new().name("live".into()).spawn(move || replying.listen(&listener))?;
+    Ok(LiveServer { socket, ended })
 }
 
-impl Answering {
+impl LiveState {
     fn listen(self: &Arc<Self>, listener: &OwnedFd) {
         loop {
             sys::wait_readable(listener.as_fd());
@@ -129,31 +129,31 @@ impl Answering {
 
     fn begin(self: &Arc<Self>, fd: OwnedFd) {
         self.readers.fetch_add(1, Ordering::Relaxed);
-        let answering = self.clone();
+        let replying = self.clone();
         let begun = std::thread::Builder::new().name("live-answer".into()).spawn(move || {
-            if let Err(error) = answering.answer(&fd) {
+            if let Err(error) = replying.reply(&fd) {
                 tracing::debug!(%error, "a command that looked on is gone");
             }
-            answering.readers.fetch_sub(1, Ordering::Relaxed);
+            replying.readers.fetch_sub(1, Ordering::Relaxed);
         });
         if begun.is_err() {
             self.readers.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
-    fn answer(&self, fd: &OwnedFd) -> io::Result<()> {
-        if sys::readiness(fd.as_fd(), PollFlags::POLLIN, QUESTION_MS).is_none() {
+    fn reply(&self, fd: &OwnedFd) -> io::Result<()> {
+        if sys::readiness(fd.as_fd(), PollFlags::POLLIN, QUERY_MS).is_none() {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        let mut question = [0; QUESTION_BYTES_MAX];
-        let (n, _) = sys::receive(fd.as_fd(), &mut question)?;
-        match LiveQuestion::decode(&question[..n]) {
-            Some(LiveQuestion::Counts) => {
+        let mut query = [0; QUERY_BYTES_MAX];
+        let (n, _) = sys::receive(fd.as_fd(), &mut query)?;
+        match LiveQuery::decode(&query[..n]) {
+            Some(LiveQuery::Counts) => {
                 let counts = (self.counter)().ok_or(io::ErrorKind::NotConnected)?;
                 // A message without bytes would mean that the client has ended.
                 sys::send(fd.as_fd(), &[&b"\n"[..], &counts.encode()].concat(), &[])
             }
-            Some(LiveQuestion::Trace(filter)) => {
+            Some(LiveQuery::Trace(filter)) => {
                 let Some(tracer) = self.server.upgrade().map(|server| server.link.tracer.clone()) else {
                     return Ok(());
                 };
@@ -162,7 +162,7 @@ impl Answering {
                 tracer.leave(&reader);
                 told
             }
-            Some(LiveQuestion::Warm(ranges)) if ranges.len() <= WARM_RANGES_MAX => {
+            Some(LiveQuery::Warm(ranges)) if ranges.len() <= WARM_RANGES_MAX => {
                 let Some(server) = self.server.upgrade() else { return Ok(()) };
                 let warmed = server.runtime.block_on(async {
                     tokio::select! {
@@ -177,7 +177,7 @@ impl Answering {
         }
     }
 
-    /// Tells a reader of each request, until it goes.
+    /// Reports each request to a reader, until the reader goes.
     fn tell(&self, fd: &OwnedFd, reader: &TraceReader, pid: u32) -> io::Result<()> {
         let Some(root) = self.server.upgrade().map(|server| server.root) else { return Ok(()) };
         let mut names = InodeNames::new(root);
@@ -199,14 +199,14 @@ impl Answering {
             if !messages.is_empty() {
                 continue; // the reader is slow: later requests are kept, and lost when there are too many
             }
-            let (answered, lost) = reader.take(TURN_MAX);
+            let (replied, lost) = reader.take(TURN_MAX);
             let Some(server) = self.server.upgrade() else { return Ok(()) };
-            let calls = told(&answered, reader, &mut names, &server.vfs);
+            let calls = told(&replied, reader, &mut names, &server.vfs);
             let batch = TraceBatch { calls: calls.into_iter().filter(|c| pid == 0 || c.pid == pid).collect(), lost };
             if batch != TraceBatch::default() {
                 messages = batch.encode().into();
             }
-            if !messages.is_empty() || answered.len() == TURN_MAX {
+            if !messages.is_empty() || replied.len() == TURN_MAX {
                 pause = 0;
             }
         }
@@ -246,15 +246,15 @@ fn may_ask(fd: &OwnedFd) -> bool {
     sys::peer(fd.as_fd()).is_ok_and(|(_, uid)| uid == 0 || uid == geteuid().as_raw())
 }
 
-/// Requests as people want to see them: with the names of processes and files.
-fn told(answered: &[Arc<AnsweredRequest>], reader: &TraceReader, names: &mut InodeNames, vfs: &Vfs) -> Vec<TracedCall> {
-    for a in answered.iter().filter(|a| a.found != 0) {
+/// Requests as users want to see them: with the names of processes and files.
+fn told(replied: &[Arc<CompletedRequest>], reader: &TraceReader, names: &mut InodeNames, vfs: &Vfs) -> Vec<TracedCall> {
+    for a in replied.iter().filter(|a| a.found != 0) {
         names.learn(a.found, a.request.node, &a.request.name);
     }
-    let nodes = answered.iter().flat_map(|a| [a.request.node, a.request.target]).filter(|node| *node != 0);
+    let nodes = replied.iter().flat_map(|a| [a.request.node, a.request.target]).filter(|node| *node != 0);
     names.look_up(vfs, &nodes.collect::<BTreeSet<u64>>());
     let mut processes = BTreeMap::new();
-    let call = |a: &Arc<AnsweredRequest>| {
+    let call = |a: &Arc<CompletedRequest>| {
         let r = &a.request;
         let (pid, process) = processes.entry(r.thread).or_insert_with(|| process_of(r.thread)).clone();
         let path = if r.node == 0 { Vec::new() } else { names.path(r.node, &r.name) };
@@ -274,7 +274,7 @@ fn told(answered: &[Arc<AnsweredRequest>], reader: &TraceReader, names: &mut Ino
             target,
         }
     };
-    answered.iter().map(call).collect()
+    replied.iter().map(call).collect()
 }
 
 /// Id and name of the process that has a thread. If it has ended, the thread's number stands for it.

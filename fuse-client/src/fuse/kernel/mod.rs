@@ -2,8 +2,8 @@
 //! client had read when it died (PROTOCOL 16, 43, 44, 46).
 //!
 //! A few threads block in read(2) ([`reader`]); each request is decoded ([`decode`]), registered with the vfs, and
-//! polled once where it was read ([`run`]): answers from memory go out right there. What has to wait goes on in the
-//! runtime and holds a [`reply`] that answers exactly once.
+//! polled once where it was read ([`run`]): replies from memory go out right there. What has to wait goes on in the
+//! runtime and holds a [`reply`] that is sent exactly once.
 //!
 //! The device may be a duplicate, and the keeper and the supervisor may hold more: so the connection survives the
 //! client. Never clone it with FUSE_DEV_IOC_CLONE: requests read through a clone die with it.
@@ -34,9 +34,9 @@ mod trace;
 mod vfs_locks;
 mod withheld;
 
-pub use init::{InitOptions, InitRecord, InitRequest, handshake, handshake_in_slots, handshake_with};
+pub use init::{InitOptions, InitRecord, handshake, handshake_in_slots, handshake_with};
 pub(crate) use live::Counter;
-pub use live::LiveAnswers;
+pub use live::LiveServer;
 pub use locks::{KernelLock, Locks};
 pub use notify::{Notification, Notifier};
 pub use poison::poison;

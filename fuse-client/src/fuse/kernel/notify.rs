@@ -1,4 +1,4 @@
-//! Messages to the kernel that answer no request.
+//! Messages to the kernel that are not replies to a request.
 
 use super::abi::{self, Out};
 use super::dropper::PageDropper;
@@ -27,14 +27,12 @@ pub enum Notification {
         /// Bytes.
         len: i64,
     },
-    /// A name is not valid any more.
+    /// Drops a name, and all that is cached or mounted below it.
     InvalEntry {
         /// Directory.
         parent: Ino,
         /// Name.
         name: Bytes,
-        /// Only end its validity: open files, working directories and mounts below it stay.
-        expire_only: bool,
     },
     /// Bytes for the kernel's page cache.
     Store {
@@ -61,7 +59,7 @@ pub enum Notification {
         /// Name.
         name: Bytes,
     },
-    /// Send again everything that was read and not answered.
+    /// Send again everything that was read and got no reply.
     Resend,
 }
 
@@ -72,7 +70,7 @@ pub struct Notifier {
     pub(super) link: Arc<KernelLink>,
     pub(super) root: Root,
     pub(super) runtime: Handle,
-    /// Sends in place of this process what may have to wait for an answer to a request.
+    /// Sends in place of this process what may have to wait for the reply to a request.
     pub(super) dropper: Option<Arc<PageDropper>>,
 }
 
@@ -126,9 +124,8 @@ impl Notifier {
                 }
                 (abi::notify::INVAL_INODE, &[])
             }
-            Notification::InvalEntry { parent, name, expire_only } => {
-                let flags = if *expire_only { abi::notify::EXPIRE_ONLY } else { 0 };
-                out.u64(self.root.node(*parent)).u32(name.len() as u32).u32(flags);
+            Notification::InvalEntry { parent, name } => {
+                out.u64(self.root.node(*parent)).u32(name.len() as u32).u32(0);
                 if let Some(dropper) = &self.dropper
                     && let Some(sent) =
                         dropper.send(&[out.finish(abi::notify::INVAL_ENTRY, 0, name.len() + 1), name, &[0]].concat())

@@ -1,5 +1,5 @@
-//! Paths of inodes, for people who look on. A request names inodes by number, and no table has the way back to names.
-//! So this one learns from requests with names, and asks the client's cache of names for the rest.
+//! Paths of inodes, for users who watch the mount. A request names inodes by number, and no table leads back to names.
+//! So this one learns from requests with names, and queries the client's cache of names for the rest.
 
 use super::encode::Root;
 use crate::vfs::Vfs;

@@ -11,7 +11,7 @@ use std::io::{self, Read};
 use std::os::fd::{AsFd, OwnedFd};
 
 /// Serves on the calling thread until the unmount. `init` may be a record that this version cannot read: then an INIT
-/// gets EPROTO. Requests that an earlier process left are answered too.
+/// gets EPROTO. Requests that an earlier process left get a reply too.
 pub fn poison(fd: OwnedFd, init: &InitRecord, recovery: Recovery) -> io::Result<()> {
     let link = KernelLink::new(fd);
     let negotiated = init.open().ok();
@@ -45,7 +45,7 @@ pub(super) fn refuse(link: &KernelLink, message: &[u8], negotiated: Option<&Nego
         _ if header.unanswered() => {}
         (op::INIT, Some(negotiated)) => _ = link.write(&negotiated.reply(header.raw_unique)),
         (op::INIT, None) => link.error(header.raw_unique, libc::EPROTO),
-        // The last close of a file cannot fail: no application sees the answer.
+        // The last close of a file cannot fail: no application sees the reply.
         (op::RELEASE | op::RELEASEDIR, _) => {
             _ = link.write(abi::Out::default().finish(0, header.raw_unique, 0));
         }

@@ -126,7 +126,7 @@ fn read_slots(server: &Arc<KernelServer>) -> io::Result<()> {
     }
 }
 
-/// Decodes and registers a request. None: a request that needs no answer was served here, or one that cannot be decoded
+/// Decodes and registers a request. None: a request that needs no reply was served here, or one that cannot be decoded
 /// was refused. Its place is free again.
 pub(super) fn admit<'a>(
     server: &KernelServer,

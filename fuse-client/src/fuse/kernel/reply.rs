@@ -1,4 +1,4 @@
-//! Answers to the kernel, each given exactly once.
+//! Replies to the kernel, each sent exactly once.
 
 use super::abi::Out;
 use super::buffers::touch_for_reading;
@@ -18,9 +18,9 @@ pub(super) struct KernelLink {
     pub device: File,
     pub stats: Arc<ServeStats>,
     pub tracer: Arc<Tracer>,
-    /// Unmounted: the kernel waits for no answer any more.
+    /// Unmounted: the kernel waits for no reply any more.
     pub ended: AtomicBool,
-    /// This process plays dead: it answers nothing any more.
+    /// This process plays dead: it sends no more replies.
     pub abandoned: AtomicBool,
 }
 
@@ -34,23 +34,25 @@ impl KernelLink {
     pub(crate) fn write(&self, message: &[u8]) -> io::Result<()> {
         (&self.device).write(message).map(|_| ())
     }
-    /// An answer that needs no [`KernelReply`].
+    /// Sends a reply that needs no [`KernelReply`].
     pub(crate) fn error(&self, raw_unique: u64, errno: i32) {
-        // An error means that the kernel does not wait for the answer any more.
+        // An error means that the kernel does not wait for the reply any more.
         let _ = self.write(Out::default().finish(-errno, raw_unique, 0));
     }
 }
 
-/// The duty to answer one request. If it is dropped without an answer, the application sees EIO.
+/// The duty to reply to one request. If it is dropped without a reply, the application sees EIO.
 pub(super) struct KernelReply {
     link: Arc<KernelLink>,
     raw_unique: u64,
-    /// Where the request lies until it is answered (kernels without RESEND).
+    /// Where the request is stored until its reply is sent (kernels without RESEND).
     held: Option<HeldSlot>,
     timer: RequestTimer,
     /// While another command looks on.
     traced: Option<Box<TracedRequest>>,
-    answered: bool,
+    /// Gives what is sent in place of ESTALE or EIO.
+    substitute: Option<Box<dyn FnOnce() -> Option<Out> + Send + Sync>>,
+    replied: bool,
 }
 
 impl KernelReply {
@@ -58,7 +60,7 @@ impl KernelReply {
     pub(crate) fn new(link: Arc<KernelLink>, request: &KernelMessage<'_>, held: Option<HeldSlot>) -> KernelReply {
         let (raw_unique, timer) = (request.header.raw_unique, RequestTimer::start(request));
         let traced = link.tracer.request(request);
-        KernelReply { link, raw_unique, held, timer, traced, answered: false }
+        KernelReply { link, raw_unique, held, timer, traced, substitute: None, replied: false }
     }
 
     /// The request has to wait: a small one leaves its big place to others.
@@ -68,19 +70,28 @@ impl KernelReply {
         }
     }
 
-    /// An error, by number. True when the kernel waits no more.
-    pub(crate) fn error(self, errno: i32) -> bool {
-        self.send(Out::default(), -errno, &[])
+    /// If the session or the cluster fails this request, the reply is what this function returns.
+    pub(crate) fn or_else(&mut self, substitute: impl FnOnce() -> Option<Out> + Send + Sync + 'static) {
+        self.substitute = Some(Box::new(substitute));
     }
-    /// A fixed-size answer.
+
+    /// An error, by number. True when the kernel waits no more.
+    pub(crate) fn error(mut self, errno: i32) -> bool {
+        let substitute = self.substitute.take().filter(|_| matches!(errno, libc::ESTALE | libc::EIO));
+        match substitute.and_then(|substitute| substitute()) {
+            Some(out) => self.out(out),
+            None => self.send(Out::default(), -errno, &[]),
+        }
+    }
+    /// Sends a fixed-size reply.
     pub(crate) fn out(self, out: Out) -> bool {
         self.send(out, 0, &[])
     }
-    /// An answer that is data.
+    /// Sends a reply that is data.
     pub(crate) fn data(self, data: &[u8]) -> bool {
         self.parts(&[data])
     }
-    /// An answer that is data in several places, in this order. The kernel's copy is the only one.
+    /// Sends a reply that is data in several places, in this order. The kernel's copy is the only one.
     pub(crate) fn parts(self, parts: &[&[u8]]) -> bool {
         self.send(Out::default(), 0, parts)
     }
@@ -91,13 +102,13 @@ impl KernelReply {
             Err(e) => self.error(errno(e)),
         }
     }
-    /// An answer without a value.
+    /// Sends a reply without a value.
     pub(crate) fn empty(self, result: FsResult<()>) -> bool {
         self.result(result.map(|()| Out::default()))
     }
 
     fn send(mut self, mut out: Out, error: i32, data: &[&[u8]]) -> bool {
-        self.answered = true;
+        self.replied = true;
         if self.link.abandoned.load(Ordering::Acquire) {
             return false;
         }
@@ -114,9 +125,9 @@ impl KernelReply {
             (&self.link.device).write_vectored(&all).map(|_| ())
         };
         let delivered = self.delivered(written);
-        self.link.stats.answered(&self.timer, -error, len);
+        self.link.stats.replied(&self.timer, -error, len);
         if let Some(traced) = self.traced.take() {
-            self.link.tracer.answered(*traced, self.timer.elapsed(), -error, (out.body(), len));
+            self.link.tracer.replied(*traced, self.timer.elapsed(), -error, (out.body(), len));
         }
         if let Some(mut held) = self.held.take() {
             held.release();
@@ -127,7 +138,7 @@ impl KernelReply {
     fn delivered(&self, written: io::Result<()>) -> bool {
         let Err(error) = written else { return true };
         match error.raw_os_error() {
-            // The kernel does not wait any more (an interrupted wait that was never sent, an earlier answer).
+            // The kernel does not wait any more (an interrupted wait that was never sent, an earlier reply).
             Some(libc::ENOENT) => {
                 self.link.stats.add(&self.link.stats.late_replies);
                 true
@@ -149,14 +160,14 @@ impl KernelReply {
 
 impl Drop for KernelReply {
     fn drop(&mut self) {
-        if self.answered || self.link.abandoned.load(Ordering::Acquire) || self.link.ended.load(Ordering::Acquire) {
+        if self.replied || self.link.abandoned.load(Ordering::Acquire) || self.link.ended.load(Ordering::Acquire) {
             return;
         }
         tracing::error!(unique = self.raw_unique, "a request was dropped without an answer; the application sees EIO");
         self.link.stats.add(&self.link.stats.dropped_replies);
-        self.link.stats.answered(&self.timer, libc::EIO, 0);
+        self.link.stats.replied(&self.timer, libc::EIO, 0);
         if let Some(traced) = self.traced.take() {
-            self.link.tracer.answered(*traced, self.timer.elapsed(), libc::EIO, (&[], 0));
+            self.link.tracer.replied(*traced, self.timer.elapsed(), libc::EIO, (&[], 0));
         }
         self.link.error(self.raw_unique, libc::EIO);
         if let Some(mut held) = self.held.take() {

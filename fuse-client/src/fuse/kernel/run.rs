@@ -1,5 +1,5 @@
-//! From a decoded request to its answer: polled once on the thread that read it, else moved to the runtime, where an
-//! interrupt, a poisoned mount or the time limit may end the wait.
+//! From a decoded request to its reply. A request is polled once on the thread that read it, else moved to the runtime,
+//! where an interrupt, a poisoned mount or the time limit may end the wait.
 
 use super::reply::KernelReply;
 use super::server::KernelServer;
@@ -35,7 +35,7 @@ pub(super) enum Class {
     Lock,
 }
 
-/// A request and the duty to answer it.
+/// A request and the duty to reply to it.
 pub(super) struct Job {
     pub rq: Arc<Request>,
     pub reply: KernelReply,
@@ -48,14 +48,14 @@ enum Waited<T> {
 }
 
 impl KernelServer {
-    /// Answers from memory on this thread, else in the runtime. `answer` sends and tells whether the kernel has it.
+    /// Replies from memory on this thread, else in the runtime. `respond` sends and returns whether the kernel has it.
     /// The calling thread is inside the runtime's context.
     pub(crate) fn run<T, F>(
         self: &Arc<Self>,
         job: Job,
         class: Class,
         work: F,
-        answer: impl FnOnce(KernelReply, FsResult<T>) -> bool + Send + 'static,
+        respond: impl FnOnce(KernelReply, FsResult<T>) -> bool + Send + 'static,
     ) where
         T: Send + 'static,
         F: Future<Output = FsResult<T>> + Send + 'static,
@@ -65,10 +65,10 @@ impl KernelServer {
         // The waker does nothing: after the move the runtime polls again, with a waker of its own.
         match work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(result) => {
-                self.link.stats.add(&self.link.stats.inline_answers);
-                self.answered(&rq, answer(reply, result));
+                self.link.stats.add(&self.link.stats.inline_replies);
+                self.replied(&rq, respond(reply, result));
             }
-            Poll::Pending => self.wait_for(Job { rq, reply }, class, work, answer),
+            Poll::Pending => self.wait_for(Job { rq, reply }, class, work, respond),
         }
     }
 
@@ -77,7 +77,7 @@ impl KernelServer {
         job: Job,
         class: Class,
         mut work: Pin<Box<F>>,
-        answer: impl FnOnce(KernelReply, FsResult<T>) -> bool + Send + 'static,
+        respond: impl FnOnce(KernelReply, FsResult<T>) -> bool + Send + 'static,
     ) where
         T: Send + 'static,
         F: Future<Output = FsResult<T>> + Send + 'static,
@@ -85,11 +85,11 @@ impl KernelServer {
         let (server, Job { rq, mut reply }) = (self.clone(), job);
         reply.waits();
         let entered = self.in_flight.enter(&rq);
-        let answering = async move {
+        let replying = async move {
             match server.wait(&rq, class, &mut work).await {
                 Waited::Done(result) => {
                     drop(entered);
-                    server.answered(&rq, answer(reply, result));
+                    server.replied(&rq, respond(reply, result));
                 }
                 Waited::Gone(errno) => {
                     drop(entered);
@@ -107,11 +107,11 @@ impl KernelServer {
                 }
             }
         };
-        // After a panic the dropped reply answers EIO. A new client would get the same request again.
-        drop(self.runtime.spawn(Contained(Box::pin(answering))));
+        // After a panic the dropped reply sends EIO. A new client would get the same request again.
+        drop(self.runtime.spawn(Contained(Box::pin(replying))));
     }
 
-    fn answered(&self, rq: &Request, delivered: bool) {
+    fn replied(&self, rq: &Request, delivered: bool) {
         if delivered {
             self.vfs.replied(rq);
         } else {
@@ -163,7 +163,7 @@ impl KernelServer {
         }
     }
 
-    /// Every request from now on, and every one that waits, is answered ESTALE.
+    /// Every request from now on, and every one that waits, gets ESTALE.
     pub(crate) fn poison(&self) {
         self.is_poisoned.store(true, Ordering::Release);
         self.poisoned.cancel();

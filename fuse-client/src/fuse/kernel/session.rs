@@ -3,7 +3,7 @@
 use super::decode::KernelMessage;
 use super::encode::Root;
 use super::init::{InitRecord, resend};
-use super::live::{self, Counter, LiveAnswers};
+use super::live::{self, Counter, LiveServer};
 use super::locks::Locks;
 use super::notify::Notifier;
 use super::reader;
@@ -44,7 +44,7 @@ pub struct ServeSettings {
     /// An application in a foreign pid namespace that was interrupted in the middle of a change waits this much longer
     /// (PROTOCOL 39).
     pub close_timeout: Duration,
-    /// An interrupted question waits this much longer for its answer before it ends with EINTR.
+    /// An interrupted query waits this much longer for its reply before it ends with EINTR.
     pub interrupt_patience: Duration,
     /// The mount was made in another pid namespace, or may have been. The kernel gives numbers of processes as they are
     /// there, so they say nothing here.
@@ -74,9 +74,9 @@ pub struct Serving {
 
 /// Serves a connection until it is unmounted, with threads of its own that read and `runtime` for what has to wait.
 ///
-/// `resumed`: another client process served this connection before; what it read and did not answer comes first. `init`
-/// is what [`super::handshake`] returned, in this process or an earlier one. An error means that nothing was read yet:
-/// an INIT record of another format, or a kernel without RESEND.
+/// `resumed`: another client process served this connection before; what it read and did not reply to comes first.
+/// `init` is what [`super::handshake`] returned, in this process or an earlier one. An error means that nothing was
+/// read yet: an INIT record of another format, or a kernel without RESEND.
 pub fn serve(
     fd: OwnedFd,
     init: InitRecord,
@@ -126,15 +126,14 @@ pub fn serve(
     });
     // Before the first read: what this process reads must not be asked for again.
     if by_resend && server.link.write(&resend()).is_err() {
-        // Newer kernels take this only after the answer to INIT. So an earlier process died before it gave that.
-        let answered = server.link.write(&server.negotiated.reply(INIT_UNIQUE));
+        // Newer kernels take this only after the reply to INIT. So an earlier process died before it sent that.
+        let replied = server.link.write(&server.negotiated.reply(INIT_UNIQUE));
         // Or it died after the unmount. Then the readers end at once, and this process flushes the journal.
         if !connection_gone(server.link.device.as_fd()) {
-            answered?;
+            replied?;
         }
     }
     if resumed {
-        server.vfs.note_pause(0);
         server.serve_again()?;
     }
     server.punch_regularly();
@@ -187,7 +186,7 @@ impl Serving {
     /// and the others go on.
     ///
     /// An error means that a reader has failed and all have ended, although the kernel connection lives: what was read
-    /// stays unanswered, so that the next process gets it.
+    /// gets no reply, so that the next process receives it.
     pub fn wait(self) -> io::Result<()> {
         let mut result = Ok(());
         for reader in self.readers {
@@ -227,9 +226,9 @@ impl Serving {
         live::counter(&self.server, takeovers)
     }
 
-    /// Answers other commands that ask in the mount's runtime directory what it is doing, until the returned value is
-    /// dropped.
-    pub(crate) fn listen(&self, counter: Counter, runtime: &Path) -> io::Result<LiveAnswers> {
+    /// Serves other commands that query, in the mount's runtime directory, what it is doing, until the returned value
+    /// is dropped.
+    pub(crate) fn listen(&self, counter: Counter, runtime: &Path) -> io::Result<LiveServer> {
         live::listen(&self.server, counter, runtime)
     }
 
@@ -243,8 +242,8 @@ impl Serving {
         self.server.poison();
     }
 
-    /// Plays dead, for tests of the resumption: nothing is answered any more, and each reader ends with the next
-    /// request that it reads, which stays unanswered too, as if the process had been killed.
+    /// Plays dead, for tests of the resumption: no more replies are sent, and each reader ends with the next request
+    /// that it reads, which gets no reply either, as if the process had been killed.
     #[doc(hidden)]
     pub fn abandon(&self) {
         self.server.link.abandoned.store(true, Ordering::Release);

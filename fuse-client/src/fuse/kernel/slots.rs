@@ -4,7 +4,7 @@
 //! A place in the file is **occupied** from the moment the kernel copied a request into it until its reply was written:
 //! its first word is the length of the message, never 0. The next client process begins with the occupied places. A
 //! place whose reply was about to be written also holds that reply: it is sent again, never executed again, because
-//! what came after it may already have been answered.
+//! what came after it may already have got its reply.
 //!
 //! Big places (1 MiB) are what readers read into. A request that has to wait and is small moves to the side table, so
 //! that any number of waiting locks leaves the big places free.
@@ -172,17 +172,17 @@ impl Slots {
             }
         };
         drop(state);
-        let held = HeldSlot { slots: self.clone(), place: SlotPlace(free.place), locked: free.locked, answered: true };
+        let held = HeldSlot { slots: self.clone(), place: SlotPlace(free.place), locked: free.locked, replied: true };
         held.clear();
         held.prepare(free)
     }
 
-    /// Everything that an earlier process read and did not answer, each request once.
+    /// Everything that an earlier process read and did not reply to, each request once.
     pub(crate) fn occupied(self: &Arc<Self>) -> io::Result<Vec<HeldSlot>> {
         let mut seen = HashSet::new();
         let mut found = Vec::new();
         for place in left_occupied(self.file.file())? {
-            let mut held = HeldSlot { slots: self.clone(), place, locked: false, answered: false };
+            let mut held = HeldSlot { slots: self.clone(), place, locked: false, replied: false };
             match Header::parse(held.message()) {
                 // A process that died while it moved a request aside left it there twice.
                 Ok(h) if seen.insert(h.raw_unique) => found.push(held),
@@ -244,7 +244,7 @@ pub(super) struct HeldSlot {
     place: SlotPlace,
     locked: bool,
     /// Not occupied (any more): may go back when dropped.
-    answered: bool,
+    replied: bool,
 }
 
 impl HeldSlot {
@@ -252,7 +252,7 @@ impl HeldSlot {
         if !self.locked {
             let offset = self.place.offset();
             if let Err(e) = self.slots.memory.populate(offset, SLOT_BYTES) {
-                self.answered = true;
+                self.replied = true;
                 return Err(e);
             }
             // Tried once per life of the pages: a limit that was too small stays too small.
@@ -263,7 +263,7 @@ impl HeldSlot {
 
     /// Where the kernel reads into.
     pub(crate) fn buffer(&mut self) -> &mut [u8] {
-        self.answered = false;
+        self.replied = false;
         #[allow(unsafe_code)]
         // SAFETY: the place is ours and the borrow of `self` excludes any other access.
         unsafe {
@@ -302,7 +302,7 @@ impl HeldSlot {
             .then(|| unsafe { &*self.slots.part(self.place, self.place.room() + 4, len) })
     }
 
-    /// Keeps the reply before it is written: if this process dies now, the next one answers the request with it.
+    /// Keeps the reply before it is written: if this process dies now, the next one sends it.
     pub(crate) fn keep_reply(&mut self, reply: &[u8]) {
         if reply.len() > KEPT_REPLY_MAX {
             return;
@@ -338,16 +338,16 @@ impl HeldSlot {
         self.slots.reply_len(self.place).store(0, Ordering::Release);
     }
 
-    /// The request was answered, or needs no answer.
+    /// The request has got its reply, or needs none.
     pub(crate) fn release(&mut self) {
         self.clear();
-        self.answered = true;
+        self.replied = true;
     }
 }
 
 impl Drop for HeldSlot {
     fn drop(&mut self) {
-        if self.answered {
+        if self.replied {
             self.slots.give_back(self.place, self.locked);
         }
     }

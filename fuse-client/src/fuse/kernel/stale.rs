@@ -5,15 +5,16 @@ use super::{
     buffers::Pinned,
     decode::Header,
     dropper::PageDropper,
+    encode::unconfirmed_directory_out,
     init::resend,
     poison::refuse,
     reply::KernelLink,
     server::KernelServer,
     slots::{Recovery, Slots},
 };
-use crate::vfs::handle::OpenTable;
+use crate::vfs::{handle::OpenTable, saved_directories};
 use fusefs_mount_host::sys;
-use fusefs_types::Ino;
+use fusefs_types::{Ino, Name};
 use nix::poll::PollFlags;
 use std::{
     io::{self, Read},
@@ -45,7 +46,13 @@ fn files_of(header: &Header, message: &[u8]) -> impl Iterator<Item = (Ino, u64)>
     fh.map(|fh| (Ino(header.node), fh)).into_iter().chain(target)
 }
 
-/// Answers a request as a mount without a session does.
+/// The node and the name of a LOOKUP.
+fn looked_up(header: &Header, message: &[u8]) -> Option<(Ino, Name)> {
+    let name = message.get(IN_HEADER..).filter(|_| header.opcode == op::LOOKUP)?.split(|byte| *byte == 0).next()?;
+    Some((Ino(header.node), Name::new(bytes::Bytes::copy_from_slice(name)).ok()?))
+}
+
+/// Replies to a request as a mount without a session does.
 fn turn_away(link: &KernelLink, open: &OpenTable, header: &Header, message: &[u8]) {
     for (ino, fh) in files_of(header, message).filter(|_| header.opcode == op::RELEASE) {
         open.end(ino, fh);
@@ -58,8 +65,8 @@ fn turn_away(link: &KernelLink, open: &OpenTable, header: &Header, message: &[u8
     refuse(link, message, None);
 }
 
-/// Whether a request comes through a handle or inode of an ended session, or would sync its data. Then it is answered
-/// here.
+/// Whether a request comes through a handle or inode of an ended session, or would sync its data. Then this function
+/// replies to it.
 pub(super) fn refuses(server: &KernelServer, header: &Header, message: &[u8]) -> bool {
     let (open, has_returned) = (&server.vfs.open, server.generations.0.is_some());
     let must_fail = |(ino, fh)| (header.opcode == op::FSYNC && open.take_unreported(ino)) || open.is_stale(ino, fh);
@@ -86,8 +93,8 @@ fn drop_pages(device: OwnedFd, files: Vec<Ino>) -> io::Result<JoinHandle<()>> {
     })
 }
 
-/// Answers ESTALE until nothing relies on the ended session: no request of it is left, the pages of its open files are
-/// dropped, and `has_locks` is false. Blocks. False: the mount has ended instead.
+/// Replies with ESTALE until nothing relies on the ended session: no request of it is left, the pages of its open files
+/// are dropped, and `has_locks` is false. It blocks, and returns false if the mount has ended instead.
 pub(crate) fn drain(
     fd: OwnedFd,
     recovery: Recovery,
@@ -95,9 +102,13 @@ pub(crate) fn drain(
     has_locks: impl Fn(&OpenTable) -> bool,
 ) -> io::Result<bool> {
     let link = KernelLink::new(fd);
-    let answer = |message: &[u8]| {
+    let directories = saved_directories(open);
+    let reply = |message: &[u8]| {
         let header = Header::parse(message).ok()?;
-        turn_away(&link, open, &header, message);
+        match looked_up(&header, message).and_then(|name| directories.get(&name)) {
+            Some(ino) => _ = link.write(unconfirmed_directory_out(*ino).finish(0, header.raw_unique, 0)),
+            None => turn_away(&link, open, &header, message),
+        }
         if header.opcode == op::FSYNC {
             open.note_reported(Ino(header.node));
         }
@@ -111,7 +122,7 @@ pub(crate) fn drain(
         }
     };
     for mut held in slots.as_ref().map(Slots::occupied).transpose()?.unwrap_or_default() {
-        answer(held.message());
+        reply(held.message());
         held.release();
     }
     let dropping = drop_pages(link.device.try_clone()?.into(), open.inodes())?;
@@ -127,9 +138,9 @@ pub(crate) fn drain(
             Some(held) => held.buffer(),
             None => buffer.ready()?,
         };
-        let answered = (&link.device).read(place).map(|n| answer(&place[..n]));
+        let replied = (&link.device).read(place).map(|n| reply(&place[..n]));
         held.iter_mut().for_each(|held| held.release());
-        match answered {
+        match replied {
             Ok(header) => has_old_requests &= header.is_none_or(|h| h.resent() || h.unanswered()),
             Err(_) if sys::connection_gone(link.device.as_fd()) => return Ok(false),
             Err(e) if matches!(e.raw_os_error(), Some(libc::EINTR | libc::ENOENT | libc::EAGAIN)) => {}

@@ -13,35 +13,35 @@ use tokio::time::Instant;
 /// What happened on a connection since [`super::serve`] began.
 #[derive(Debug, Default)]
 pub struct ServeStats {
-    /// Requests that were read and want an answer.
+    /// Requests that were read and expect a reply.
     pub requests: AtomicU64,
-    /// Of these: sent again by the kernel, because an earlier client process died before it had answered them.
+    /// Of these: sent again by the kernel, because an earlier client process died before it had replied to them.
     pub resent: AtomicU64,
     /// Requests of an earlier process found in the slots and served again.
     pub reserved: AtomicU64,
-    /// Answers of an earlier process found in the slots and sent again without execution.
+    /// Replies of an earlier process found in the slots and sent again without execution.
     pub rewritten: AtomicU64,
-    /// Answered on the thread that read the request.
-    pub inline_answers: AtomicU64,
-    /// Answers that came when the kernel did not wait for them any more.
+    /// Replies sent on the thread that read the request.
+    pub inline_replies: AtomicU64,
+    /// Replies that came when the kernel did not wait for them any more.
     pub late_replies: AtomicU64,
-    /// Requests whose answer was lost by a fault here: the application saw EIO.
+    /// Requests whose reply was lost by a fault here: the application saw EIO.
     pub dropped_replies: AtomicU64,
     /// Requests that the application did not want to wait for any longer.
     pub interrupted: AtomicU64,
-    /// How long answers took, by [`MountOperation`].
+    /// How long replies took, by [`MountOperation`].
     pub times: [Times; MountOperation::NAMES.len()],
-    /// Answers with an error, by [`ERRORS`].
+    /// Replies with an error, by [`ERRORS`].
     pub errors: [AtomicU64; ERRORS.len()],
     /// The same by [`MountOperation`].
     pub failed: [AtomicU64; MountOperation::NAMES.len()],
-    /// File data in answers.
+    /// File data in replies.
     pub read_bytes: AtomicU64,
     /// File data in requests that succeeded.
     pub written_bytes: AtomicU64,
 }
 
-/// What the counters need to know of a request until it is answered.
+/// What the counters need to know of a request until its reply is sent.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RequestTimer {
     operation: MountOperation,
@@ -68,8 +68,8 @@ impl ServeStats {
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A request was answered: with an error, or `errno` is 0; `data`: bytes behind the answer's fixed part.
-    pub(super) fn answered(&self, request: &RequestTimer, errno: i32, data: usize) {
+    /// Counts a reply. It has an error, or `errno` is 0; `data`: bytes behind the reply's fixed part.
+    pub(super) fn replied(&self, request: &RequestTimer, errno: i32, data: usize) {
         self.times[request.operation as usize].add(request.begun.elapsed());
         if errno != 0 {
             self.add(&self.failed[request.operation as usize]);
@@ -112,11 +112,11 @@ mod tests {
         let stats = ServeStats::default();
         let request = |opcode, written| RequestTimer { operation: operation(opcode), begun: Instant::now(), written };
         let (write, read, lookup) = (request(op::WRITE, 4096), request(op::READ, 0), request(op::LOOKUP, 0));
-        stats.answered(&write, 0, 0);
+        stats.replied(&write, 0, 0);
         tokio::time::advance(Duration::from_secs(2)).await;
-        stats.answered(&read, 0, 100);
-        stats.answered(&write, libc::ENOSPC, 0);
-        stats.answered(&lookup, libc::ENOTDIR, 0);
+        stats.replied(&read, 0, 100);
+        stats.replied(&write, libc::ENOSPC, 0);
+        stats.replied(&lookup, libc::ENOTDIR, 0);
         let times = |operation: MountOperation| stats.times[operation as usize].read().buckets;
         assert_eq!(times(MountOperation::Write), [1, 0, 0, 0, 0, 1, 0]);
         assert_eq!(times(MountOperation::Read), [0, 0, 0, 0, 0, 1, 0]);

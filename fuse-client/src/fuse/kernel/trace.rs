@@ -1,4 +1,4 @@
-//! Tells other commands of each request that is answered (`fusefs trace`). While none of them looks on, that costs a
+//! Reports each completed request to other commands (`fusefs trace`). While none of them is watching, that costs a
 //! request one relaxed load.
 
 use super::abi::{Fields, op};
@@ -35,14 +35,14 @@ pub(super) struct TracedRequest {
     pub(super) size: u64,
 }
 
-/// A request that was answered.
+/// A request that has got its reply.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct AnsweredRequest {
+pub(super) struct CompletedRequest {
     pub(super) request: TracedRequest,
     pub(super) ended: Instant,
     pub(super) took: Duration,
     pub(super) errno: i32,
-    /// Inode that the answer gives for the name, 0 = none.
+    /// Inode that the reply gives for the name, 0 = none.
     pub(super) found: u64,
 }
 
@@ -115,7 +115,7 @@ impl TracedRequest {
         }
     }
 
-    /// Whether the answer begins with the inode that the name has.
+    /// Whether the reply begins with the inode that the name has.
     fn gives_inode(&self) -> bool {
         matches!(self.opcode, op::LOOKUP | op::SYMLINK | op::MKNOD | op::MKDIR | op::CREATE)
     }
@@ -132,19 +132,19 @@ pub(super) struct Tracer {
 pub(super) struct TraceReader {
     filter: TraceFilter,
     pub(super) begun: Instant,
-    kept: Mutex<(VecDeque<Arc<AnsweredRequest>>, u64)>,
+    kept: Mutex<(VecDeque<Arc<CompletedRequest>>, u64)>,
 }
 
 impl TraceReader {
     /// The process is compared later: the request knows only its thread.
-    fn wants(&self, answered: &AnsweredRequest) -> bool {
+    fn wants(&self, replied: &CompletedRequest) -> bool {
         let TraceFilter { calls, slower, failed, .. } = &self.filter;
-        let call = || calls.is_empty() || calls.iter().any(|call| call == answered.request.call());
-        answered.took >= *slower && (answered.errno != 0 || !failed) && call()
+        let call = || calls.is_empty() || calls.iter().any(|call| call == replied.request.call());
+        replied.took >= *slower && (replied.errno != 0 || !failed) && call()
     }
 
     /// The next requests, at most `max`. If these are all: also how many were lost after them.
-    pub(super) fn take(&self, max: usize) -> (Vec<Arc<AnsweredRequest>>, u64) {
+    pub(super) fn take(&self, max: usize) -> (Vec<Arc<CompletedRequest>>, u64) {
         let mut kept = self.kept.lock();
         let taken = kept.0.len().min(max);
         let taken = kept.0.drain(..taken).collect();
@@ -159,26 +159,20 @@ impl Tracer {
         if self.watched.load(Ordering::Relaxed) { Some(Box::new(TracedRequest::of(message))) } else { None }
     }
 
-    /// It was answered. `head`: the answer's fixed part; `data`: bytes behind it.
-    pub(super) fn answered(
-        &self,
-        mut request: TracedRequest,
-        took: Duration,
-        errno: i32,
-        (head, data): (&[u8], usize),
-    ) {
+    /// Records the reply to a request. `head`: the reply's fixed part; `data`: bytes behind it.
+    pub(super) fn replied(&self, mut request: TracedRequest, took: Duration, errno: i32, (head, data): (&[u8], usize)) {
         let found = if errno == 0 && request.gives_inode() { Fields(head).u64().unwrap_or(0) } else { 0 };
         // "No such name" is no error to the kernel when it may remember that.
         let errno = if errno == 0 && request.gives_inode() && found == 0 { libc::ENOENT } else { errno };
         if request.opcode == op::READ && errno == 0 {
             request.size = data as u64;
         }
-        let answered = Arc::new(AnsweredRequest { request, ended: Instant::now(), took, errno, found });
-        for reader in self.readers.lock().iter().filter(|reader| reader.wants(&answered)) {
+        let replied = Arc::new(CompletedRequest { request, ended: Instant::now(), took, errno, found });
+        for reader in self.readers.lock().iter().filter(|reader| reader.wants(&replied)) {
             let mut kept = reader.kept.lock();
             // Once some are lost, later ones are, too, until the reader has taken the rest: so it learns where.
             if kept.0.len() < KEPT_MAX && kept.1 == 0 {
-                kept.0.push_back(answered.clone());
+                kept.0.push_back(replied.clone());
             } else {
                 kept.1 += 1;
             }
@@ -219,7 +213,7 @@ mod tests {
     fn end(tracer: &Tracer, message: &KernelMessage<'_>, ms: u64, errno: i32) {
         if let Some(request) = tracer.request(message) {
             let head = 9_u64.to_ne_bytes();
-            tracer.answered(*request, Duration::from_millis(ms), errno, (&head, 0));
+            tracer.replied(*request, Duration::from_millis(ms), errno, (&head, 0));
         }
     }
 

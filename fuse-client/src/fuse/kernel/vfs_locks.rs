@@ -69,26 +69,15 @@ impl KernelCaches for Notifier {
             tracing::warn!(%ino, %error, "the kernel could not be told the size of a file that has grown");
         }
     }
-    async fn expire_name(&self, parent: Ino, name: Name) {
-        if self.expires_names() {
-            inval_entry(self, parent, &name, true).await;
-        }
-    }
-    fn expires_names(&self) -> bool {
-        // Without a dropper, a client that is killed while it waits for the directory's lock would never exit.
-        self.dropper.is_some()
-    }
     async fn drop_name(&self, parent: Ino, name: Name) {
-        if self.expires_names() {
-            inval_entry(self, parent, &name, false).await;
+        // Without a dropper, a client that is killed while it waits for the directory's lock would never exit.
+        if self.dropper.is_none() {
+            return;
         }
-    }
-}
-
-async fn inval_entry(notifier: &Notifier, parent: Ino, name: &Name, expire_only: bool) {
-    let (this, n) = (notifier.clone(), Notification::InvalEntry { parent, name: name.bytes().clone(), expire_only });
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || this.send(&n)).await {
-        tracing::debug!(%parent, %error, "a name stays in the kernel until it expires");
+        let (this, n) = (self.clone(), Notification::InvalEntry { parent, name: name.bytes().clone() });
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || this.send(&n)).await {
+            tracing::debug!(%parent, %error, "the kernel keeps the old name of a moved directory");
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use nfs3_types::{
     xdr_codec::Opaque,
 };
 
-pub(super) async fn answer(
+pub(super) async fn reply(
     storage: &SidecarStorage<'_>,
     files: &NfsFiles,
     id: SidecarId,

@@ -20,7 +20,7 @@ use storage::SidecarStorage;
 pub(super) use storage::SidecarTable;
 
 /// The reply to a call that concerns a sidecar. None: the ordinary procedure is to run.
-pub(super) async fn answer(
+pub(super) async fn reply(
     cx: &NfsContext<'_>,
     (table, files): (&SidecarTable, &NfsFiles),
     procedure: NFS_PROGRAM,
@@ -29,11 +29,11 @@ pub(super) async fn answer(
 ) -> FsResult<Option<Vec<u8>>> {
     let storage = &SidecarStorage { cx, table };
     if let Some(id) = opaque(&mut arguments.clone()).and_then(|handle| cx.handles.sidecar(&handle)) {
-        return match by_handle::answer(storage, files, id, procedure, arguments).await {
+        return match by_handle::reply(storage, files, id, procedure, arguments).await {
             Err(FsError::Exists) if resent && matches!(procedure, NFS_PROGRAM::NFSPROC3_LINK) => {
                 by_handle::confirm_link(storage, id, decode(arguments)?).await.map(Some)
             }
-            answer => answer.map(Some),
+            reply => reply.map(Some),
         };
     }
     match procedure {

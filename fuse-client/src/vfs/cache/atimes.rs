@@ -3,8 +3,8 @@
 //! The kernel leaves them to the client: in its `fuse_iget` each inode is S_NOATIME, so that not even its own copy
 //! changes. After a request that has read something it only forgets that copy (`fuse_invalidate_atime`), and stat asks.
 //!
-//! So what reading changes is kept here, and shown at once. The cluster hears of it once a minute, many inodes in one
-//! command, and at the end of the mount. A client that is killed takes along what it has not told. No read waits.
+//! So what reading changes is kept here, and shown at once. It is sent to the cluster once a minute, many inodes in one
+//! command, and at the end of the mount. A client that is killed loses what it has not sent. No read waits.
 
 use super::icache::InodeCache;
 use crate::Meta;
@@ -21,11 +21,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// How long what was read first waits until the cluster is told.
+/// How long the oldest access time waits until it is sent to the cluster.
 const TELL_EVERY: Duration = Duration::from_secs(60);
 /// Inodes that wait for that, at most. What is read when there are so many keeps its access time.
 const WAITING_MAX: usize = 1 << 16;
-/// With so many the cluster is told at once.
+/// With so many, they are sent to the cluster at once.
 const WAITING_MANY: usize = WAITING_MAX / 2;
 /// An access time of this age grows with the next read, also if the inode was not changed since.
 const DAY_NS: i64 = 24 * 3600 * 1_000_000_000;
@@ -74,7 +74,7 @@ pub(crate) struct Atimes {
     meta: Arc<dyn Meta>,
     clock: Arc<dyn Clock>,
     inodes: Arc<InodeCache>,
-    /// Spares questions the lock while nothing waits.
+    /// Spares queries the lock while nothing waits.
     some: AtomicBool,
     waiting: Mutex<HashMap<Ino, LastRead>>,
     /// Something waits.
@@ -84,7 +84,7 @@ pub(crate) struct Atimes {
 }
 
 impl Atimes {
-    /// `inodes`: what the cluster has told of them.
+    /// `inodes`: what the cluster has reported about them.
     pub(crate) fn new(
         policy: AtimePolicy,
         meta: Arc<dyn Meta>,
@@ -139,7 +139,7 @@ impl Atimes {
         }
     }
 
-    /// Whether the kernel must not answer the next read from its own pages: the client would not hear of it.
+    /// Whether the kernel must not serve the next read from its own pages: the client would not learn of it.
     pub(crate) fn must_see(&self, attr: &Attr, flags: i32) -> bool {
         // After a change the kernel has no pages anyway.
         !self.ignores(attr, flags) && (self.policy == AtimePolicy::Strict || is_old(attr.atime, self.now()))
@@ -157,7 +157,7 @@ impl Atimes {
         }
     }
 
-    /// Tells the cluster now and then, as long as the mount lives.
+    /// Sends access times to the cluster now and then, as long as the mount lives.
     pub(crate) async fn keep_telling(self: Arc<Self>) {
         loop {
             self.first.notified().await;
@@ -166,7 +166,7 @@ impl Atimes {
         }
     }
 
-    /// Tells the cluster of everything that waits: 1 RPC for up to [`ATIMES_MAX`] inodes of a partition.
+    /// Sends the cluster everything that waits: 1 RPC for up to [`ATIMES_MAX`] inodes of a partition.
     pub(crate) async fn tell(&self) {
         futures::future::join_all(self.by_range().into_values().map(|times| self.tell_range(times))).await;
         if self.some.load(Ordering::Acquire) {

@@ -107,7 +107,7 @@ impl DentryCache {
         &self.shards[place(dir)]
     }
 
-    /// What is known about a name at `now`, without asking.
+    /// What was recently known about a name.
     pub(crate) fn get(&self, dir: Ino, name: &Name, now: u64) -> Option<KnownName> {
         let mut shard = self.shard(dir).lock();
         let Shard { names, dirs, .. } = &mut *shard;
@@ -130,19 +130,17 @@ impl DentryCache {
         (now < until).then(|| dentry.known(until))
     }
 
-    /// What a name is at `now`, for sure: a lease on its directory holds. The answer is valid for no time.
+    /// What a name is at `now`, for sure: a lease on its directory holds. The result is valid for no time.
     pub(crate) fn get_leased(&self, dir: Ino, name: &Name, now: u64) -> Option<KnownName> {
         let mut shard = self.shard(dir).lock();
-        let (since, has_all) = shard.dirs.get(&dir)?.leased(now)?;
-        match shard.names.get(&(dir, name.clone())).filter(|d| d.version >= since) {
+        let Shard { names, dirs, .. } = &mut *shard;
+        let version = dirs.get(&dir)?;
+        let (since, has_all) = version.leased(now)?;
+        let holds = |d: &&Dentry| d.version >= since || (!d.is_estimate && version.is_leased_since(d.version));
+        match names.get(&(dir, name.clone())).filter(holds) {
             Some(d) => d.was_ever_valid().then(|| d.known(now)),
             None => has_all.then_some(KnownName::Absent(now)),
         }
-    }
-
-    /// Whether the name led to an inode when it was last seen, however long ago.
-    pub(crate) fn had_target(&self, dir: Ino, name: &Name) -> bool {
-        self.shard(dir).lock().names.peek(&(dir, name.clone())).is_some_and(|dentry| dentry.target.is_some())
     }
 
     /// Attributes that expire before this time were asked for before the directory's last known change.
@@ -155,12 +153,12 @@ impl DentryCache {
         self.shard(dir).lock().dir(dir).ticket()
     }
 
-    /// Its answer, with these attributes of the directory, has brought one.
+    /// The reply to a lookup, with these attributes of the directory, has brought a lease.
     pub(crate) fn lease(&self, ticket: LeaseTicket, dir: &Attr, until: u64) {
         self.shard(dir.ino).lock().dir(dir.ino).lease(ticket, dir.entry_version(), until);
     }
 
-    /// A lookup's answer: `target` of `name`, with the directory's attributes of the same instant.
+    /// Records a lookup's reply: `target` of `name`, with the directory's attributes of the same instant.
     pub(crate) fn learn(&self, dir: &Attr, name: &Name, target: Option<(Ino, FileKind)>, until: u64, dir_until: u64) {
         let mut shard = self.shard(dir.ino).lock();
         if self.observe_in(&mut shard, dir, dir_until) {
@@ -343,7 +341,7 @@ impl Mutation<'_> {
             shard.note_gap(self.dir);
             let d = shard.dir(self.dir);
             d.end_unknown();
-            // A lookup that was answered before the mutation must not bring them back.
+            // A lookup that was served before the mutation must not bring them back.
             d.observe(after.map_or(self.began + 1, Attr::entry_version), 0);
             return;
         }

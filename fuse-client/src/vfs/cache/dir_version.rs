@@ -2,11 +2,11 @@
 //!
 //! A directory counts the commands that changed its entries ([`fusefs_types::Attr::entry_version`]). This client knows
 //! which versions its own mutations produced. While every version above the listed one is its own, its list of names is
-//! complete and an absent name needs no question; a gap means that another client has changed the directory.
+//! complete and an absent name needs no query; a gap means that another client has changed the directory.
 
 mod run;
 
-use fusefs_types::hooks::planted;
+use fusefs_types::hooks::injected;
 use run::OwnRun;
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ pub(super) struct DirVersion {
     unnumbered: u64,
     /// Own mutations on their way.
     in_flight: u64,
-    /// Absent names may be answered until then.
+    /// Absent names may be served until then.
     until: u64,
     /// Highest version seen in any reply: replies with a lower one are outdated.
     latest: u64,
@@ -55,7 +55,7 @@ impl DirVersion {
     }
 
     /// Whether the whole directory is known and checked recently enough.
-    pub(crate) fn answers(&self, now: u64) -> bool {
+    pub(crate) fn is_usable(&self, now: u64) -> bool {
         self.complete && now < self.until
     }
 
@@ -66,7 +66,7 @@ impl DirVersion {
 
     /// Version as of which the directory became complete, if it is and was checked recently enough.
     pub(crate) fn base(&self, now: u64) -> Option<u64> {
-        self.answers(now).then_some(self.base)
+        self.is_usable(now).then_some(self.base)
     }
 
     /// Until when a name holds that was true at `version`, if no other client has changed the directory since.
@@ -74,7 +74,7 @@ impl DirVersion {
         self.run.covers(version)
     }
 
-    /// To be taken before a question that may bring a lease.
+    /// To be taken before a query that may bring a lease.
     pub(crate) fn ticket(&self) -> LeaseTicket {
         LeaseTicket(self.epoch, self.blind_ends)
     }
@@ -101,6 +101,11 @@ impl DirVersion {
         (now < until && self.in_flight == 0).then_some((if has_all { self.base } else { version }, has_all))
     }
 
+    /// Whether only this client has changed the directory between this version and that of the lease.
+    pub(crate) fn is_leased_since(&self, version: u64) -> bool {
+        self.run.covers(version).and(self.run.covers(self.lease.0)).is_some()
+    }
+
     /// Whether all names are known, checked recently or not.
     pub(crate) fn is_complete(&self) -> bool {
         self.complete
@@ -125,7 +130,7 @@ impl DirVersion {
 
     /// The cache has dropped a name that may exist. Listings of an earlier epoch cannot complete the directory.
     pub(crate) fn note_gap(&mut self, epoch: u64) {
-        if !planted("listings-hide-gaps") {
+        if !injected("listings-hide-gaps") {
             self.epoch = epoch;
         }
         self.give_up();
@@ -237,12 +242,12 @@ mod tests {
         let mut d = complete();
         d.begin();
         d.end_changed(10, Some(11), 150);
-        assert!(d.answers(149) && !d.answers(150));
+        assert!(d.is_usable(149) && !d.is_usable(150));
         d.begin();
         d.end_changed(10, Some(13), 190); // 12 is not ours, or not here yet
-        assert!(!d.answers(150));
+        assert!(!d.is_usable(150));
         d.observe(13, 200);
-        assert!(!d.answers(0), "12 was somebody else's");
+        assert!(!d.is_usable(0), "12 was somebody else's");
     }
 
     #[test]
@@ -251,11 +256,11 @@ mod tests {
         d.begin();
         d.begin();
         d.end_changed(10, Some(12), 160);
-        assert!(d.answers(99) && !d.answers(120), "11 is still under way: not proven beyond the old validity");
+        assert!(d.is_usable(99) && !d.is_usable(120), "11 is still under way: not proven beyond the old validity");
         d.observe(12, 170);
-        assert!(d.answers(99), "the gap may be ours");
+        assert!(d.is_usable(99), "the gap may be ours");
         d.end_changed(10, Some(11), 150);
-        assert!(d.answers(149));
+        assert!(d.is_usable(149));
     }
 
     #[test]
@@ -263,13 +268,13 @@ mod tests {
         let mut d = complete();
         d.begin();
         d.end_changed(10, None, 0);
-        assert!(d.answers(99), "still inside the old validity");
+        assert!(d.is_usable(99), "still inside the old validity");
         d.observe(11, 180);
-        assert!(d.answers(179));
+        assert!(d.is_usable(179));
         d.begin();
         d.end_changed(10, None, 0);
         d.observe(13, 250);
-        assert!(!d.answers(0), "two changes, one of them ours");
+        assert!(!d.is_usable(0), "two changes, one of them ours");
     }
 
     #[test]
@@ -279,9 +284,9 @@ mod tests {
         d.end_changed(10, Some(11), 150);
         assert!(!d.is_current(10) && d.is_current(11));
         d.observe(10, 500);
-        assert!(!d.answers(400));
+        assert!(!d.is_usable(400));
         d.set_complete(10, 300);
-        assert!(!d.answers(200), "a listing older than our own change is not complete");
+        assert!(!d.is_usable(200), "a listing older than our own change is not complete");
     }
 
     #[test]
@@ -289,7 +294,7 @@ mod tests {
         let mut d = complete();
         d.begin();
         d.end_unknown();
-        assert!(!d.answers(0));
+        assert!(!d.is_usable(0));
     }
 
     /// Checks: PROTOCOL 53.

@@ -11,7 +11,7 @@ use fusefs_types::{
     Attr, Clock, Extent, FileKind, FsError, FsResult, Ino,
     ids::{MountId, OpId, Origin},
     limits,
-    ops::{Append, Commit, CommitFile, Read, ReadReply, STAGING_LEVEL, TRUNCATION_STAMP_LEVEL, Write, WriteReply},
+    ops::{Append, Commit, CommitFile, Read, ReadReply, Write, WriteReply},
 };
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
@@ -27,7 +27,7 @@ const SIZES_WAIT: Duration = Duration::from_secs(2);
 /// Finds the directory in which a file was last seen.
 pub(crate) type DirectoryOf = Box<dyn Fn(Ino) -> Option<Ino> + Send + Sync>;
 
-/// Carries commits to the partitions, and their answers into the inode cache before the dirty overlay is dropped.
+/// Carries commits to the partitions, and their replies into the inode cache before the dirty overlay is dropped.
 pub(crate) struct CachedMetadata {
     meta: Arc<dyn Meta>,
     inodes: Arc<InodeCache>,
@@ -66,7 +66,7 @@ impl CachedMetadata {
     fn committed(&self, number: u64, attr: Attr, until: u64, alone: bool) -> Attr {
         if self.old.lock().remove(&number) {
             // Perhaps a stored reply, and later operations have changed the attributes since. So they are not shown,
-            // but keep out answers from before the commit that are still on their way.
+            // but keep out replies from before the commit that are still on their way.
             let valid = self.clock.boot_ns().saturating_add(ns(self.attr_validity));
             self.inodes.put_own(&attr, 0);
             self.inodes.expire(attr.ino, valid);
@@ -177,13 +177,8 @@ impl FileMetadata for CachedMetadata {
         }
     }
 
-    fn takes_staged(&self, ino: Ino) -> bool {
-        self.meta.level(ino) >= STAGING_LEVEL
-    }
-
-    fn stamps_truncations(&self, ino: Ino) -> Option<bool> {
-        let level = self.meta.level(ino);
-        (level != 0).then_some(level >= TRUNCATION_STAMP_LEVEL)
+    fn takes_staged(&self, _: Ino) -> bool {
+        true
     }
 
     fn directory_of(&self, ino: Ino) -> Option<Ino> {

@@ -71,10 +71,6 @@ impl Ghosts {
     pub(crate) fn opened(&self, ino: Ino) {
         *self.handles.lock().entry(ino).or_default() += 1;
     }
-    /// Whether it has a handle.
-    pub(crate) fn is_open(&self, ino: Ino) -> bool {
-        self.handles.lock().contains_key(&ino)
-    }
     /// The directories that have a handle.
     pub(crate) fn open_directories(&self) -> Vec<Ino> {
         self.handles.lock().keys().copied().collect()
@@ -97,8 +93,8 @@ impl Ghosts {
     pub(crate) fn get(&self, ino: Ino) -> Option<Attr> {
         if self.some.load(Ordering::Acquire) { self.gone.lock().get(&ino).copied() } else { None }
     }
-    /// Whether this directory, which was found by a name, was here. The trash has given it back, unless the answer is
-    /// from before its removal.
+    /// Whether this directory, which was found by a name, was here. It has been restored from the trash, unless the
+    /// reply is from before its removal.
     fn is_back(&self, attr: &Attr) -> bool {
         self.get(attr.ino).is_some_and(|gone| attr.change > gone.change)
     }

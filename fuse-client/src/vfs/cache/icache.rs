@@ -105,7 +105,7 @@ impl InodeCache {
         self.note(attr, until, true);
     }
 
-    /// The same for the answer to a change that this mount has made.
+    /// Like `put`, for the reply to a change that this mount has made.
     pub(crate) fn put_own(&self, attr: &Attr, until: u64) {
         self.note(attr, until, false);
     }
@@ -136,9 +136,8 @@ impl InodeCache {
         }
     }
 
-    /// The next use asks the cluster: an operation changed the inode, and its reply did not say how. `valid` = until
-    /// when an answer to a question asked now would be valid: answers to older questions are not, however late they
-    /// come.
+    /// The next use queries the cluster: an operation changed the inode, and its reply did not say how. `valid` = until
+    /// when the reply to a query sent now would be valid: replies to older queries are not, however late they come.
     pub(crate) fn expire(&self, ino: Ino, valid: u64) {
         if let Some(node) = self.shard(ino).lock().peek_mut(&ino) {
             node.until = 0;
@@ -214,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_to_a_question_from_before_an_own_change_is_not_used() {
+    fn an_answer_to_a_query_from_before_an_own_change_is_not_used() {
         let cache = InodeCache::new(64);
         let t = fusefs_types::Time(0);
         let attr = |change| Attr {
@@ -240,7 +239,7 @@ mod tests {
         };
         cache.put(&attr(1), 100);
         cache.expire(Ino(7), 120);
-        // Sent before the change was answered, received after it; a commit may even have made it newer.
+        // Sent before the reply to the change, received after it; a commit may even have made it newer.
         cache.put(&attr(1), 119);
         cache.put(&attr(2), 118);
         assert_eq!(cache.get(Ino(7), 10), None);

@@ -37,6 +37,9 @@ use std::sync::{
 };
 use use_order::UseOrder;
 
+/// A name that is looked up again within this time is worth a lease.
+const NAME_RECENCY_NS: u64 = 1_000_000_000;
+
 /// See the module. All times are CLOCK_BOOTTIME nanoseconds.
 pub(crate) struct MetaCache {
     pub settings: VfsSettings,
@@ -46,10 +49,6 @@ pub(crate) struct MetaCache {
     pub inodes: Arc<InodeCache>,
     pub names: Arc<DentryCache>,
     pub atimes: Arc<Atimes>,
-    /// Cached names that expire by this time are not used any more.
-    names_void: AtomicU64,
-    /// Cached names of directories and symbolic links that expire by this time are not used any more.
-    paths_void: AtomicU64,
     /// Cached attributes that expire by this time are not used any more.
     attrs_void: AtomicU64,
     use_order: UseOrder,
@@ -69,7 +68,7 @@ impl MetaCache {
         let atimes = Arc::new(Atimes::new(atime, meta.clone(), clock.clone(), inodes.clone()));
         let names = Arc::new(DentryCache::new(settings.dentries));
         meta.on_loss(forget_lost(inodes.clone(), names.clone(), &data));
-        let (names_void, paths_void, attrs_void, hits, misses) = Default::default();
+        let (attrs_void, hits, misses) = Default::default();
         MetaCache {
             settings,
             meta,
@@ -78,8 +77,6 @@ impl MetaCache {
             inodes,
             names,
             atimes,
-            names_void,
-            paths_void,
             attrs_void,
             use_order: UseOrder::default(),
             hits,
@@ -87,19 +84,10 @@ impl MetaCache {
         }
     }
 
-    /// Stops using the names and attributes that were read before this time.
+    /// Stops using the attributes that were read before this time.
     pub(crate) fn void_before(&self, time: u64) {
-        self.names_void.fetch_max(self.entry_until(time), Ordering::SeqCst);
         self.attrs_void.fetch_max(self.attr_until(time), Ordering::SeqCst);
         self.use_order.note_handover(self.now());
-    }
-
-    /// Stops using the cached names of directories and symbolic links. A call that gets ESTALE has a single retry, and
-    /// any component of its path may be what has changed.
-    pub(crate) fn void_paths(&self) {
-        // The names of a complete directory last as long as its attributes.
-        let now = self.now();
-        self.paths_void.fetch_max(self.entry_until(now).max(self.attr_until(now)), Ordering::SeqCst);
     }
 
     /// The time that cached attributes must outlast to be used now.
@@ -140,23 +128,9 @@ impl MetaCache {
         self.inodes.expire(ino, self.attr_until(self.now()));
     }
 
-    /// What is known about a name without asking.
+    /// What a name was a moment ago. Only [`DentryCache::get_leased`] says what it is.
     pub(crate) fn known_name(&self, dir: Ino, name: &Name, now: u64) -> Option<KnownName> {
-        if self.settings.exact_names {
-            self.names.get_leased(dir, name, now)
-        } else {
-            let horizon = now.max(self.names_void.load(Ordering::SeqCst));
-            // A renewed name lasts as long as the attributes of its directory.
-            let renews = self.settings.entry_validity >= self.settings.attr_validity;
-            let renewed = || if renews { self.names.get_unchanged(dir, name, horizon) } else { None };
-            let is_void = |known: &KnownName| match known {
-                KnownName::Is(_, FileKind::Directory | FileKind::Symlink, until) => {
-                    *until <= self.paths_void.load(Ordering::SeqCst)
-                }
-                _ => false,
-            };
-            self.names.get(dir, name, horizon).or_else(renewed).filter(|known| !is_void(known))
-        }
+        self.names.get(dir, name, now).or_else(|| self.names.get_unchanged(dir, name, now))
     }
 
     /// Attributes that may be used now, and until when.
@@ -169,11 +143,7 @@ impl MetaCache {
     }
 
     pub(crate) fn entry_until(&self, sent: u64) -> u64 {
-        sent.saturating_add(ns(self.settings.entry_validity))
-    }
-
-    pub(crate) fn negative_until(&self, sent: u64) -> u64 {
-        sent.saturating_add(ns(self.settings.negative_validity))
+        sent.saturating_add(NAME_RECENCY_NS)
     }
 
     /// Attributes with dirty size and mtime, and until when they are valid. Where files are asked for one after the
@@ -191,8 +161,8 @@ impl MetaCache {
         let sent = self.now();
         let also = self.likely_next(ino, sent);
         self.use_order.note_use(ino, sent);
-        let question = if also.is_empty() { Read::GetAttr { ino } } else { Read::GetAttrs { ino, also } };
-        let attr = match self.meta.read(question).await? {
+        let query = if also.is_empty() { Read::GetAttr { ino } } else { Read::GetAttrs { ino, also } };
+        let attr = match self.meta.read(query).await? {
             ReadReply::Attr(attr) => attr,
             ReadReply::Attrs { attr, others } => {
                 for other in &others {
@@ -203,6 +173,11 @@ impl MetaCache {
             _ => return Err(unexpected("getattr")),
         };
         Ok((self.learn_attr(&attr, sent), self.attr_until(sent)))
+    }
+
+    /// A lookup has brought the attributes of an inode.
+    pub(crate) fn note_use(&self, ino: Ino, now: u64) {
+        self.use_order.note_use(ino, now);
     }
 
     /// Inodes without valid attributes that will probably be used after this one: those that followed it after the last
@@ -221,7 +196,7 @@ impl MetaCache {
         self.learned(attr, sent)
     }
 
-    /// The same for the answer to a change of the inode that this mount has made.
+    /// Like `learn_attr`, for the reply to a change of the inode that this mount has made.
     pub(crate) fn learn_own_attr(&self, attr: &Attr, sent: u64) -> Attr {
         self.inodes.put_own(attr, self.attr_until(sent));
         self.learned(attr, sent)
@@ -259,11 +234,6 @@ impl MetaCache {
     /// Attributes as this mount shows them.
     pub(crate) async fn shown_attr(&self, ino: Ino) -> FsResult<Attr> {
         Ok(self.settings.users.shown(&self.attr(ino).await?.0))
-    }
-
-    /// Whether a lease says that there is no such name (PROTOCOL 53).
-    pub(crate) fn is_surely_absent(&self, parent: Ino, name: &Name, now: u64) -> bool {
-        matches!(self.names.get_leased(parent, name, now), Some(KnownName::Absent(_)))
     }
 
     pub(crate) async fn read_xattr(&self, ino: Ino, name: Bytes) -> FsResult<Bytes> {

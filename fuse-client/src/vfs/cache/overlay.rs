@@ -4,7 +4,7 @@ use super::atimes::LastRead;
 use fusefs_data_path::DirtyAttr;
 use fusefs_types::Attr;
 
-/// What this mount has done to an inode and not told the cluster yet.
+/// What this mount has done to an inode and not sent to the cluster yet.
 #[derive(Clone, Copy)]
 pub(crate) struct Untold {
     /// Uncommitted bytes.

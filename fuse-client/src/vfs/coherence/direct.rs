@@ -4,17 +4,20 @@
 //! Either the READ of that page sees the append and waits until it has landed, or the append sees that there was such a
 //! READ and drops the page before it lands. Dropping it afterwards would be simpler, but the journal could forget the
 //! append before its reply, and a restarted client would repeat it.
+//!
+//! This does not help after another mount's truncation. A finished append raises the size to its old offset again, and
+//! has the kernel discard the short READ that would lower it (`fuse_write_update_attr`), so the padding can be read.
 
 use super::{CYCLE_TIMEOUT, Coherence};
 use crate::vfs::{Request, handle::DirectPolicy, kernel_cache::padded_pages};
-use fusefs_types::{Ino, hooks::planted};
+use fusefs_types::{Ino, hooks::injected};
 use std::{ops::Range, sync::atomic::Ordering};
 use tokio::time::timeout;
 
 impl Coherence {
     /// Which new handles of a file bypass the page cache.
     pub(crate) fn direct_policy(&self, ino: Ino) -> DirectPolicy {
-        if !self.maps_direct.load(Ordering::Relaxed) || planted("cached-appends") {
+        if !self.maps_direct.load(Ordering::Relaxed) || injected("cached-appends") {
             return DirectPolicy::Separate;
         }
         let is_shared = self.pages(ino, |pages| pages.is_shared(|| self.open.has_handle(ino), self.cache.now()));
@@ -31,7 +34,7 @@ impl Coherence {
             if is_short {
                 self.pages(ino, |pages| pages.will_be_padded());
             }
-            if !self.writes.meets(ino, &range) || planted("reads-pass-writes") {
+            if !self.writes.meets(ino, &range) || injected("reads-pass-writes") {
                 return has_waited;
             }
             let _held = self.held_reads.enter(ino, range.clone());
@@ -48,7 +51,7 @@ impl Coherence {
     /// it had to wait.
     pub(crate) async fn drop_padding(&self, rq: &Request, ino: Ino, offset: u64, end: u64) -> bool {
         let is_padded = self.pages(ino, |pages| pages.take_padded()) != Some(false) || rq.resent;
-        if !is_padded || !self.open.has_reader(ino) || planted("keeps-padding") {
+        if !is_padded || !self.open.has_reader(ino) || injected("keeps-padding") {
             return false;
         }
         let Some(kernel) = self.channel.get().await else { return false };

@@ -2,18 +2,16 @@
 //!
 //! The client discards what it cached before the release. Open files are not looked up again, so it fetches their
 //! attributes and refreshes the kernel for those that have changed, as an open does. It must not invalidate the others:
-//! the kernel would discard a size that is in flight. The grant then waits until the kernel's names have expired, which
-//! only the first of a series of handovers has to do.
+//! the kernel would discard a size that is in flight.
 //!
-//! The root and open directories are not looked up either, so their attributes are invalidated. Those of a working
-//! directory are not, because the kernel does not report it.
+//! The root, open directories and those with a trusted name are not looked up either, so their attributes are
+//! invalidated. Those of a working directory are not, because the kernel does not report it.
 
 use super::{CYCLE_TIMEOUT, Coherence, KernelCaches};
 use crate::vfs::{cache::fetch_attrs, kernel_cache::KERNEL_TICKS, left, ns};
 use fusefs_data_path::Deadline;
-use fusefs_types::{Attr, Ino, hooks::planted};
+use fusefs_types::{Attr, Ino, hooks::injected};
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
 
 impl Coherence {
     /// How long the kernel may keep attributes that are valid until then.
@@ -25,8 +23,7 @@ impl Coherence {
     /// A lock that was requested at `sent` is granted with these attributes, and no other session had released one on
     /// the file for `quiet`. Returns when no cache has anything from before that release.
     pub(crate) async fn lock_granted(&self, attr: &Attr, sent: u64, quiet: Duration) {
-        let settings = &self.cache.settings;
-        if quiet < settings.attr_validity.max(settings.entry_validity).saturating_add(KERNEL_TICKS) {
+        if quiet < self.cache.settings.attr_validity.saturating_add(KERNEL_TICKS) {
             self.hand_over(attr.ino, self.cache.now().saturating_sub(ns(quiet))).await;
         }
         self.cache.learn_attr(attr, sent);
@@ -35,22 +32,18 @@ impl Coherence {
 
     async fn hand_over(&self, locked: Ino, released: u64) {
         self.cache.void_before(released);
-        self.names.with(|names, now| names.stop_caching(now));
         let Some(kernel) = self.channel.get().await else { return };
         self.revalidate_open_files(&*kernel, locked).await;
-        for dir in self.ghosts.open_directories().into_iter().chain([self.cache.settings.root]) {
+        let trusted = self.names.with(|names, now| names.leases.trusted(now));
+        for dir in self.ghosts.open_directories().into_iter().chain(trusted).chain([self.cache.settings.root]) {
             kernel.inval_attr(dir).await;
-        }
-        let wait = self.names.with(|names, now| names.handover_wait(released, now));
-        if !wait.is_zero() {
-            sleep_until(Instant::now() + wait).await;
         }
     }
 
     /// 1 RPC per 64 open files, apart from the locked one.
     async fn revalidate_open_files(&self, kernel: &dyn KernelCaches, locked: Ino) {
         let (cache, mut files) = (&*self.cache, self.open.inodes());
-        files.retain(|ino| *ino != locked && !planted("handovers-keep-sizes"));
+        files.retain(|ino| *ino != locked && !injected("handovers-keep-sizes"));
         let (sent, deadline) = (cache.now(), Deadline::after(Some(CYCLE_TIMEOUT)));
         let expired = files.iter().copied().filter(|ino| cache.known_attr(*ino, sent).is_none()).collect();
         let fetched = fetch_attrs(&*cache.meta, expired, &deadline).await;

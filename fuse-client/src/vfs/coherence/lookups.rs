@@ -1,171 +1,168 @@
-//! Gives the kernel the name that a lookup or a listing has found, once it has given up the inode's old name.
+//! Gives the kernel the name that a lookup or a listing has found.
 
-use super::{CYCLE_TIMEOUT, Coherence};
-use crate::vfs::{
-    DirItem, EntryAnswer, Request,
-    kernel_cache::{DirName, InvalidationProgress, KERNEL_TICKS, MovedVerdict, ReplyKind, VALIDITY_MAX},
-    left,
-    request::caller::changes_names,
+use super::{CYCLE_TIMEOUT, Coherence, NameTracker};
+use crate::{
+    Meta,
+    vfs::{
+        DirItem, EntryReply, Request,
+        kernel_cache::{Detach, DirName, GivenName, LeaseRequest, ReplyKind},
+        ns,
+        request::caller::is_rename,
+    },
 };
-use fusefs_types::{Attr, FileKind, FsError, FsResult, Ino, Name};
+use fusefs_types::{
+    Attr, FileKind, FsError, FsResult, Ino,
+    ops::{ENTRY_LEASE_LEVEL, Read, ReadReply},
+};
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::timeout;
 
-/// How long a lookup waits for an expiry before it fails. Its caller may hold the lock that the expiry needs; the
-/// expiry is then first in line when the caller lets go.
-const EXPIRY_HEAD_START: Duration = Duration::from_millis(5);
+/// Requests leases on entries. 1 RPC. After an error there are none, and lookups go to the partition.
+pub(super) async fn request_leases(meta: &dyn Meta, names: &NameTracker, request: LeaseRequest) {
+    let entries: Vec<_> = request.entries.iter().map(|((dir, name), ino, _)| (*dir, name.clone(), *ino)).collect();
+    let Some(&(ino, ..)) = entries.first() else { return };
+    let reply = timeout(CYCLE_TIMEOUT, meta.read(Read::LeaseEntries { ino, entries })).await;
+    if let Ok(Ok(ReadReply::EntryLeases { granted, lease_ms })) = reply {
+        names.with(|names, _| names.leases.granted(&request, &granted, lease_ms));
+    }
+}
 
 impl Coherence {
-    /// The reply to a lookup. `until`: the ends of the validities of the attributes and of the name. 0 RPCs.
+    /// Whether entries of this kind get leases of their own in this directory.
+    pub(crate) fn leases_entries(&self, dir: Ino, kind: FileKind) -> bool {
+        matches!(kind, FileKind::Directory | FileKind::Symlink) && self.cache.meta.level(dir) >= ENTRY_LEASE_LEVEL
+    }
+
+    /// The inode that has this name under a lease on the entry.
+    pub(crate) fn leased_entry(&self, name: &DirName) -> Option<Ino> {
+        self.names.with(|names, now| names.leases.get(name, now))
+    }
+
+    /// The reply to a lookup that came at `began`, with attributes that are valid until `attr_until`.
     pub(crate) async fn give_name(
         &self,
         rq: &Request,
-        attr: Attr,
-        name: (Ino, &Name),
-        until: (u64, u64),
-    ) -> FsResult<EntryAnswer> {
+        (attr, attr_until): (Attr, u64),
+        name: DirName,
+        began: u64,
+    ) -> FsResult<EntryReply> {
         self.before_reply(&attr, ReplyKind::Query).await;
-        if attr.kind == FileKind::Directory && !rq.by_handle {
-            self.prepare_retry(rq, attr.ino, name).await;
+        if !rq.by_handle {
+            self.refuse_own_source(rq, &attr, &name, began).await?;
+            if attr.kind == FileKind::Directory {
+                self.prepare_move(rq, attr.ino, &name).await;
+            }
         }
-        let is_trusted = rq.by_handle || self.retire_old_name(rq, &attr, name).await?;
-        if is_trusted {
-            self.outwait_grace(attr.ino).await;
-        }
-        Ok(self.entry(rq, attr, is_trusted.then_some(name), until))
+        let entry_ttl = self.use_entry(rq, &attr, &name);
+        self.replied(&attr);
+        self.note_name(&attr, name, Some(entry_ttl));
+        Ok(EntryReply { attr, attr_ttl: self.query_ttl(attr.ino, self.attr_ttl(attr_until)), entry_ttl })
     }
 
-    /// [`Coherence::give_name`] for a name that its partition has confirmed during this call.
-    pub(crate) async fn give_fresh_name(
-        &self,
-        rq: &Request,
-        attr: Attr,
-        name: (Ino, &Name),
-        until: (u64, u64),
-    ) -> FsResult<EntryAnswer> {
-        if self.claim_found_name(rq, &attr, name).await {
-            return self.give_name(rq, attr, name, until).await;
-        }
-        self.before_reply(&attr, ReplyKind::Query).await;
-        Ok(self.entry(rq, attr, None, until))
+    /// The directory that the kernel has under a name whose lookup has failed. Its attributes expire.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn known_directory(&self, name: &DirName) -> Option<Ino> {
+        let ino = self.names.with(|names, _| {
+            names.given.at(name).filter(|ino| names.given.get(*ino).is_some_and(|given| given.is_directory))
+        })?;
+        self.cache.expire(ino);
+        Some(ino)
     }
 
-    /// Whether the kernel could trust several names of this inode.
-    pub(crate) fn has_links(&self, attr: &Attr) -> bool {
-        attr.kind == FileKind::Regular && attr.nlink > 1 && !self.cache.settings.entry_validity.is_zero()
+    /// A lookup has found no such name.
+    pub(crate) fn missed(&self, name: &DirName) {
+        self.names.with(|names, _| names.given.drop_dentry(name));
     }
 
-    /// Makes this the trusted name of a file with several links. False: it is a surplus link.
-    pub(crate) fn claim_name(&self, attr: &Attr, name: (Ino, &Name)) -> bool {
-        !self.has_links(attr) || self.names.with(|names, now| names.claim(attr.ino, name, now))
+    /// The kernel gets a name with this validity. None: it is part of a listing, and not of a path walk.
+    pub(crate) fn note_name(&self, attr: &Attr, name: DirName, ttl: Option<Duration>) {
+        let is_directory = attr.kind == FileKind::Directory;
+        self.names.with(|names, now| {
+            let until = ttl.map_or(0, |ttl| now.saturating_add(ns(ttl)));
+            // A revalidation that finds another file only drops the dentry. A second lookup follows.
+            let is_dropped = ttl.is_some() && !is_directory && names.given.at(&name).is_some_and(|ino| ino != attr.ino);
+            names.given.give(attr.ino, GivenName { name, is_directory, until }, now);
+            if is_dropped {
+                names.given.forgotten(attr.ino);
+            }
+        });
+        if is_directory && attr.nlink > 0 {
+            self.ghosts.has_name(attr);
+        }
     }
 
-    /// [`Coherence::claim_name`] for a lookup. If the file has lost its trusted name, this may be the retry of an open
-    /// that was refused for that reason, so it waits to take that name's place.
-    pub(crate) async fn claim_found_name(&self, rq: &Request, attr: &Attr, name: (Ino, &Name)) -> bool {
-        let ino = attr.ino;
-        if rq.pid == 0 {
-            self.names.with(|names, _| names.found_by_thread_0(ino));
-        }
-        if rq.by_handle || !self.has_links(attr) {
-            return true;
-        }
-        if let Some((old, until)) = self.names.with(|names, now| names.lost_link(ino, name, now))
-            && self.cache.leads_to(&old, ino).await == Ok(false)
-        {
-            let expiry = self.names.with(|names, now| names.expire(ino, old, true, now));
-            self.await_expiry(expiry, until).await;
-        }
-        self.outwait_grace(ino).await;
-        self.claim_name(attr, name)
-    }
-
-    /// Whether an item of a listing must go without attributes, because they would give the kernel a second name of a
-    /// moved inode, or extend an open file over stale pages.
+    /// Whether an item of a listing must go without attributes, because they would move the dentry of a directory, or
+    /// extend an open file over stale pages.
     pub(crate) fn needs_lookup(&self, dir: Ino, item: &DirItem) -> bool {
         // A listing does not tell whether the kernel could move its dentry: another thread may hold the rename lock.
         let is_directory = item.kind == FileKind::Directory && !matches!(&item.name[..], b"." | b"..");
-        let is_moving = self.names.with(|names, now| {
-            (is_directory && names.directories.outside(item.ino, dir).is_some())
-                || names.grace_left(item.ino, now).is_some()
+        (is_directory && self.names.with(|names, _| names.given.outside(item.ino, dir)).is_some())
+            || item.entry.is_some_and(|entry| self.exposes_padding(&entry.attr))
+    }
+
+    /// The validity of a name. The leases of its partition are renewed in the background.
+    fn use_entry(&self, rq: &Request, attr: &Attr, name: &DirName) -> Duration {
+        if !self.leases_entries(name.0, attr.kind) {
+            return Duration::ZERO;
+        }
+        let (meta, may_trust) = (&self.cache.meta, !self.cache.settings.exact_names && !rq.by_handle);
+        let (ttl, renewal) = self.names.with(|names, now| {
+            let ttl = names.leases.looked_up(name, attr.ino, may_trust, now);
+            (ttl, names.leases.renewal(name, |dir| meta.shares_partition(dir, name.0), now))
         });
-        let (false, Some(entry), Ok(name)) = (is_moving, item.entry, Name::new(item.name.clone())) else {
-            return is_moving;
+        if let Some(request) = renewal {
+            let (meta, names) = (meta.clone(), self.names.clone());
+            self.channel.runtime.spawn(async move { request_leases(&*meta, &names, request).await });
+        }
+        ttl
+    }
+
+    /// Stale if the caller may be a rename that has just found this inode as its source. 1 RPC for a hard link.
+    async fn refuse_own_source(&self, rq: &Request, attr: &Attr, found: &DirName, began: u64) -> FsResult<()> {
+        let Some(suspicion) = self.names.with(|names, _| names.suspect(rq.pid, attr, found, began)) else {
+            return Ok(());
         };
-        if self.exposes_padding(&entry.attr) {
-            return true;
+        let is_refused = self.channel.get().await.is_some()
+            && match (is_rename(rq).await, suspicion.has_links) {
+                (Some(true), true) => !self.cache.leads_to(&suspicion.source, attr.ino).await?,
+                (Some(true) | None, false) => true,
+                (Some(false), _) | (None, true) => false,
+            };
+        if !is_refused {
+            return Ok(());
         }
-        let Some((old, _)) = self.moved_from(&entry.attr, (dir, &name)) else { return false };
-        self.names.with(|names, now| names.expire(item.ino, old, false, now));
-        true
+        self.names.with(|names, now| names.refuse(rq.pid, found, now));
+        Err(FsError::Stale)
     }
 
-    fn entry(&self, rq: &Request, attr: Attr, trusted: Option<(Ino, &Name)>, until: (u64, u64)) -> EntryAnswer {
-        self.replied(&attr, trusted);
-        let entry_ttl = self.names.with(|names, now| {
-            names.found(rq.pid, attr.ino, now);
-            if trusted.is_some() { names.name_ttl(until.1, now) } else { Duration::ZERO }
-        });
-        EntryAnswer { attr, attr_ttl: self.attr_ttl(until.0), entry_ttl }
-    }
-
-    async fn outwait_grace(&self, ino: Ino) {
-        if let Some(grace) = self.names.with(|names, now| names.grace_left(ino, now)) {
-            sleep_until(Instant::now() + grace).await;
+    /// At the lookup of a directory: drops the old dentry of one that the thread's call could not move.
+    async fn prepare_move(&self, rq: &Request, ino: Ino, found: &DirName) {
+        let earlier = self.names.with(|names, now| names.moved_directory(rq.pid, now));
+        // The same directory again is the second lookup of one try (rule 4), or a retry without a path.
+        if earlier.is_some_and(|moved| moved != ino) || (earlier.is_some() && is_rename(rq).await == Some(true)) {
+            self.detach(rq, ino, found).await;
         }
-    }
-
-    /// The old name of a moved file, and the end of its validity. The client's caches forget both name and file.
-    fn moved_from(&self, attr: &Attr, found: (Ino, &Name)) -> Option<(DirName, u64)> {
-        let (old, until) = self.names.with(|names, now| names.moved_from(attr, found, now))?;
-        self.cache.names.drop_name(old.0, &old.1);
-        self.cache.expire(attr.ino); // it may have got another link
-        Some((old, until))
-    }
-
-    /// Takes the old name of a moved file from the kernel. False: that has to wait for the end of the call.
-    async fn retire_old_name(&self, rq: &Request, attr: &Attr, found: (Ino, &Name)) -> FsResult<bool> {
-        let is_retry = self.names.with(|names, now| names.is_target_of_retry(rq.pid, attr.ino, now));
-        let moved = self.moved_from(attr, found).filter(|_| self.channel.now().is_some());
-        let Some((old, until)) = moved else { return Ok(true) };
-        let (dir, call) = (old.0, changes_names(rq).await);
-        // An earlier process may have refused this lookup already, and only a rename depends on the refusal.
-        let is_retry = is_retry || (rq.resent && rq.thread != 0 && call.is_none());
-        let (expiry, verdict) = self.names.with(|names, now| {
-            (names.expire(attr.ino, old, false, now), names.judge_moved(rq.caller(), call, is_retry, attr.ino, now))
-        });
-        match verdict {
-            MovedVerdict::Refuse => {
-                if let Some(expiry) = expiry
-                    && timeout(EXPIRY_HEAD_START, expiry.ended.cancelled()).await.is_err()
-                {
-                    self.names.with(|names, now| names.retry_after(rq.pid, expiry.clone(), dir, now));
-                }
-                self.cache.names.drop_name(found.0, found.1); // it may be the older one of the two
-                Err(FsError::Stale)
-            }
-            MovedVerdict::Untrusted => Ok(false),
-            MovedVerdict::AwaitExpiry => {
-                self.await_expiry(expiry, until).await;
-                Ok(true)
-            }
+        let moved = self.names.with(|names, now| names.note_moved(rq.pid, ino, found.0, now));
+        let Some(is_retry) = moved else { return };
+        match is_rename(rq).await {
+            // Source and target have both moved, and this is the only retry.
+            Some(true) if is_retry => self.detach(rq, ino, found).await,
+            Some(true) => {}
+            _ if self.channel.now().is_none() => {}
+            _ => self.free_directory_locks(rq.pid, ino).await,
         }
     }
 
-    /// Waits until the kernel has given up a name that is valid until then, by a notification or by itself.
-    async fn await_expiry(&self, expiry: Option<InvalidationProgress>, until: u64) {
-        let (expiry, validity) = (expiry.unwrap_or_default(), left(until, self.cache.now()).min(VALIDITY_MAX));
-        let _ = timeout(validity + KERNEL_TICKS, expiry.done.cancelled()).await;
-    }
-
-    /// At the lookup of a directory: waits for what an earlier lookup of the thread has left, and notes if this one has
-    /// found the directory in another parent than the kernel's.
-    async fn prepare_retry(&self, rq: &Request, ino: Ino, found: (Ino, &Name)) {
-        if let Some(progress) = self.names.with(|names, now| names.take_prerequisite(rq.pid, ino, found, now)) {
-            let _ = timeout(CYCLE_TIMEOUT, progress.ended.cancelled()).await; // it goes on by itself
+    async fn detach(&self, rq: &Request, ino: Ino, found: &DirName) {
+        let detach = self.names.with(|names, now| names.detach(rq.pid, ino, found, now));
+        let Some(Detach { old: (dir, name), has_begun, ended, .. }) = detach else { return };
+        if !has_begun {
+            let (channel, ends) = (self.channel.clone(), ended.clone().drop_guard());
+            self.channel.runtime.spawn(async move {
+                channel.drop_name(dir, name).await;
+                drop(ends);
+            });
         }
-        if let Some((dir, name)) = self.names.with(|names, now| names.directory_moved_from(rq.pid, ino, found.0, now)) {
-            self.cache.names.drop_name(dir, &name);
-        }
+        let _ = timeout(CYCLE_TIMEOUT, ended.cancelled()).await; // it goes on by itself
     }
 }

@@ -4,12 +4,12 @@ use super::{CYCLE_TIMEOUT, Coherence, KernelCaches};
 use crate::vfs::{
     Request,
     handle::Handle,
-    kernel_cache::{Refresh, ReplyKind, misplaced_pages, starts_page, without_padding},
+    kernel_cache::{Refresh, ReplyKind, misplaced_pages, starts_page, without_padding, zero_runs},
     request::under_way::WriteUnderWay,
 };
 use bytes::Bytes;
-use fusefs_data_path::AppendPart;
-use fusefs_types::{Attr, FileKind, Hlc, Ino, hooks::planted};
+use fusefs_data_path::{AppendPart, FileBytes};
+use fusefs_types::{Attr, FileKind, Hlc, Ino, hooks::injected};
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
@@ -170,13 +170,26 @@ impl Coherence {
         data
     }
 
-    /// A read of this range gets a reply that ends at `end`.
-    pub(crate) fn note_read(&self, rq: &Request, ino: Ino, asked: Range<u64>, end: u64) {
+    /// The parts of those bytes of a mapping that processes may have changed, with their offsets.
+    pub(crate) fn changed_parts(&self, ino: Ino, offset: u64, data: Bytes) -> Vec<(u64, Bytes)> {
+        let part = |r: Range<u64>| (r.start, data.slice((r.start - offset) as usize..(r.end - offset) as usize));
+        match self.pages(ino, |pages| pages.zeroes.take_changed(offset, &data)) {
+            Some(changed) => changed.into_iter().map(part).collect(),
+            None => vec![(offset, data)],
+        }
+    }
+
+    /// A read of this range gets this reply.
+    pub(crate) fn note_read(&self, rq: &Request, ino: Ino, asked: Range<u64>, reply: &FileBytes) {
+        let end = asked.start.saturating_add(reply.len() as u64);
+        let runs = if rq.fills_pages() { zero_runs(asked.start, reply.parts().map(|p| &p[..])) } else { Vec::new() };
+        let may_be_mapped = !runs.is_empty() && self.open.may_be_mapped(ino);
         self.pages(ino, |pages| {
             if end < asked.end {
                 pages.short_read(end);
             }
             if rq.fills_pages() {
+                pages.zeroes.served(&asked, runs, may_be_mapped);
                 pages.pages_read(asked, end);
             }
         });
@@ -184,7 +197,7 @@ impl Coherence {
 
     /// A truncation to this size begins. Until the result is dropped, it must not wait for a page.
     pub(crate) fn truncating(&self, ino: Ino, size: u64) -> Option<WriteUnderWay> {
-        (size < self.size(ino) && !planted("reads-pass-truncations")).then(|| {
+        (size < self.size(ino) && !injected("reads-pass-truncations")).then(|| {
             self.pages(ino, |pages| pages.will_be_cut());
             self.truncations.enter(ino, size..u64::MAX)
         })
@@ -198,7 +211,7 @@ impl Coherence {
     pub(crate) async fn delay_short_read(&self, ino: Ino, offset: u64, is_empty: bool, size: u64) -> bool {
         let is_beyond_end = || offset > size || self.pages(ino, |pages| pages.take_cut()) == Some(true);
         let must_wait = self.truncations.landed(ino, 0..u64::MAX).await || (is_empty && is_beyond_end());
-        if !must_wait || planted("unordered-short-reads") {
+        if !must_wait || injected("unordered-short-reads") {
             return false;
         }
         sleep_until(Instant::now() + READ_SPREAD).await;
@@ -223,7 +236,7 @@ impl Coherence {
             return false;
         }
         let pages = misplaced_pages(end, written);
-        if let Some(kernel) = self.channel.get().await.filter(|_| !pages.is_empty() && !planted("misplaced-appends")) {
+        if let Some(kernel) = self.channel.get().await.filter(|_| !pages.is_empty() && !injected("misplaced-appends")) {
             // A read that waits for this write may have locked a page. After the timeout the drop goes on.
             let _ = timeout(CYCLE_TIMEOUT, kernel.inval_pages(ino, pages)).await;
         }

@@ -1,57 +1,66 @@
 //! Renames and removals by this mount.
 
-use super::Coherence;
-use crate::vfs::{
-    Request,
-    kernel_cache::{DirName, NameChange},
-    request::caller::changes_names,
-};
-use fusefs_types::{FsError, FsResult, Ino, Name, hooks::planted, ops::Read};
+use super::{Coherence, lookups::request_leases};
+use crate::vfs::{Request, kernel_cache::DirName, left, request::caller::is_rename};
+use fusefs_types::{Ino, hooks::injected, ops::Read};
 use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
-/// See [`Coherence::removing`].
-pub(crate) struct OwnRemoval<'a>(&'a Coherence, DirName);
+/// See [`Coherence::changing`].
+pub(crate) struct OwnChange<'a>(&'a Coherence, DirName);
 
-impl Drop for OwnRemoval<'_> {
+impl Drop for OwnChange<'_> {
     fn drop(&mut self) {
-        self.0.names.with(|names, _| names.end_removal(&self.1));
+        self.0.names.with(|names, _| {
+            names.given.end_walk(&self.1);
+            names.leases.end(&self.1)
+        });
     }
 }
 
 impl Coherence {
-    /// This mount is unlinking or renaming a name until the result is dropped.
-    pub(crate) fn removing(&self, dir: Ino, name: &Name) -> OwnRemoval<'_> {
-        self.names.with(|names, _| names.begin_removal((dir, name.clone())));
-        OwnRemoval(self, (dir, name.clone()))
+    /// This mount may remove or replace a name until the result is dropped, which ends the lease on it.
+    pub(crate) fn changing(&self, name: DirName) -> OwnChange<'_> {
+        OwnChange(self, name)
     }
 
-    /// The partition has renamed an inode, and the second one had the new name. 0 RPCs.
-    pub(crate) async fn renamed(
-        &self,
-        rq: &Request,
-        inodes: (Ino, Option<Ino>),
-        from: DirName,
-        to: DirName,
-        exchange: bool,
-    ) {
-        let (ino, kind) = (inodes.0, self.cache.inodes.newest(inodes.0).map(|attr| attr.kind));
-        let (is_misplaced, directory) = self.names.with(|names, _| {
-            (names.is_misplaced(ino, kind, &from), names.directories.at(from.0, &from.1).filter(|known| *known != ino))
+    /// This mount has removed a name.
+    pub(crate) fn removed(&self, name: &DirName) {
+        self.names.with(|names, _| names.given.take_at(name));
+    }
+
+    /// This mount has renamed a name. The kernel's dentry keeps its validity when it moves, so the new name needs a
+    /// lease before the reply: 1 RPC if a validity is left, or else a wait for its end.
+    pub(crate) async fn renamed(&self, from: OwnChange<'_>, to: OwnChange<'_>, is_exchange: bool) {
+        let (old, new) = (from.1.clone(), to.1.clone());
+        drop((from, to));
+        let ends = self.names.with(|names, now| {
+            names.given.renamed(&old, &new, is_exchange, now);
+            [names.leases.end(&old), names.leases.end(&new)]
         });
-        if let Some(kernel) = self.channel.now().filter(|_| is_misplaced && !rq.by_handle) {
-            if let Some(wrong) = directory {
-                kernel.inval_attr(wrong).await; // so that a path through it sends a GETATTR
-            }
-            self.names.with(|names, now| names.misplace(rq.pid, directory, from.clone(), to.clone(), now));
+        self.cover(&new, ends[0]).await;
+        if is_exchange {
+            self.cover(&old, ends[1]).await;
         }
-        self.names.with(|names, now| names.renamed(inodes, &from, &to, exchange, now));
     }
 
-    /// Stale, once, if this thread's rename has put the inode under a wrong name.
-    pub(crate) fn refuse_if_misplaced(&self, rq: &Request, ino: Ino) -> FsResult<()> {
-        let is_open = || self.open.has_handle(ino) || self.ghosts.is_open(ino);
-        let is_refused = self.names.with(|names, now| names.refuses_misplaced(rq.pid, ino, is_open, now));
-        if is_refused { Err(FsError::Stale) } else { Ok(()) }
+    async fn cover(&self, name: &DirName, trusted_until: u64) {
+        let until = trusted_until.max(self.inherited_until);
+        let wait = left(until, self.cache.now());
+        if wait.is_zero() || injected("moves-validities") {
+            return;
+        }
+        let end = Instant::now() + wait;
+        let request = self.names.with(|names, now| {
+            let ino = names.given.at(name).filter(|_| trusted_until == until)?;
+            names.leases.moved(name, ino, until, now)
+        });
+        if let Some(request) = request {
+            let _ = timeout_at(end, request_leases(&*self.cache.meta, &self.names, request)).await;
+        }
+        if !self.names.with(|names, _| names.leases.covers(name, until)) {
+            sleep_until(end).await;
+        }
     }
 
     /// How long the kernel may keep the attributes of a GETATTR or LOOKUP that are valid for `ttl`.
@@ -68,8 +77,8 @@ impl Coherence {
     /// cannot see its process, as in Kubernetes.
     pub(crate) async fn recall_before_rename(&self, rq: &Request, ino: Ino) {
         let meta = &self.cache.meta;
-        let is_held = meta.is_delegated_elsewhere(ino) && !planted("recalls-under-the-rename-lock");
-        if is_held && changes_names(rq).await == Some(NameChange::Rename) {
+        let is_held = meta.is_delegated_elsewhere(ino) && !injected("recalls-under-the-rename-lock");
+        if is_held && is_rename(rq).await == Some(true) {
             // The rename meets any error again.
             let _ = meta.read(Read::ReadDir { ino, after: 0, limit: 1, plus: false }).await;
         }

@@ -52,11 +52,11 @@ impl OpenInodes {
             self.stale.insert((ino, fh), number);
             return Ok(());
         }
-        let is_locked = unique & LOCKED != 0 || !self.header.marks_locks;
+        let is_locked = unique & LOCKED != 0;
         let handle = OpenHandle { fh, unique: unique & !LOCKED, slot: Some(number), was_flushed: true, is_locked };
         self.keep(ino, handle);
         self.told.insert(ino);
-        if self.header.marks_locks { Ok(()) } else { self.mark(ino, &handle, LOCKED) }
+        Ok(())
     }
 }
 

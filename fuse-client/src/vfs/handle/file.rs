@@ -1,5 +1,5 @@
 //! The file behind the table of open handles: a memfd that the keeper holds, so that a new client process knows what is
-//! open (PROTOCOL 45: a handle itself needs no table; the cluster's holder questions do).
+//! open (PROTOCOL 45: a handle itself needs no table; the cluster's open-file queries do).
 //!
 //! Format (docs/reference/FORMATS.md): 64 bytes of header, then slots of 32 bytes: inode, `unique` of the request that
 //! opened it, handle, check word; all little-endian. A free slot is all zero. Written with pwrite, never mapped: a slot
@@ -51,10 +51,10 @@ impl HandleSlot {
     }
 }
 
-/// The header behind the magic number. Earlier versions leave it zero.
+/// The header behind the magic number.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct HandleHeader {
-    /// Handles through which a lock is held are marked.
+    /// Always set once a client has served. Without it, release b7cace5d takes every handle for locked.
     pub marks_locks: bool,
     /// Sessions of the mount that have ended.
     pub epoch: u32,

@@ -19,7 +19,7 @@ pub enum HandleKind {
 }
 
 /// A packed handle: bits 0..32 open flags, 32..34 kind (1 file, 2 directory), 40..64 a number that tells soft state of
-/// different opens apart (read-ahead of directory listings); losing that state costs only a repeated question.
+/// different opens apart (read-ahead of directory listings); losing that state costs only a repeated query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Handle {
     /// Open flags as given by the kernel, which leaves bit 31 to [`Handle::is_direct`] and bit 29 to the client.

@@ -7,7 +7,8 @@
 //!
 //! Names (`fs/namei.c`, `fs/fuse/dir.c`):
 //!
-//! 1. A dentry is trusted until its validity ends, rounded up to a timer tick (`fuse_dentry_revalidate`).
+//! 1. A dentry is trusted until its validity ends, rounded up to a timer tick (`fuse_dentry_revalidate`). The validity
+//!    starts when the caller wakes up after the reply.
 //! 2. OPEN, SETATTR and LINK identify a file by its inode number and carry no name (`fuse_send_open`). Any time can
 //!    pass between the path walk and such a request. A walk through `/proc/PID/fd` sends no LOOKUP at all.
 //! 3. A system call that gets ESTALE is repeated once, and that walk revalidates every dentry (`retry_estale`,
@@ -16,8 +17,8 @@
 //! 4. If a revalidation fails or finds another inode, the kernel ignores the error, drops the dentry and sends a second
 //!    LOOKUP (`lookup_fast`, `lookup_slow`).
 //! 5. Invalidating a name needs the lock of its directory (`fuse_reverse_inval_entry`), which the kernel holds during
-//!    requests that change the directory. Unless it only expires the name, it detaches all mounts below.
-//! 6. A rename moves the dentry that the kernel has, whichever inode the server has moved (`d_move`). A rename between
+//!    requests that change the directory. It detaches all mounts below, and so does a revalidation that fails.
+//! 6. A rename moves the kernel's dentry and its validity, whichever inode the server has moved (`d_move`). One between
 //!    two names of one inode succeeds without a request (`vfs_rename`).
 //! 7. A directory has one dentry. Moving it to another parent needs the mount's rename lock, so a lookup within a
 //!    rename fails with ESTALE instead (`__d_unalias`).
@@ -38,7 +39,9 @@
 //! 14. Dropping a page waits for its lock, which a READ holds until its reply, and for its writeback, which a
 //!     truncation blocks (`invalidate_inode_pages2_range`, `fuse_set_nowrite`).
 //! 15. A cached write copies into the pages before it is sent, and is split after a partly filled page that is not up
-//!     to date (`fuse_fill_write_pages`). A direct write is sent whole. A handle's mode is fixed when it is opened.
+//!     to date (`fuse_fill_write_pages`). A direct write is split after 256 pages, of which each buffer of a vector
+//!     takes at least one (`fuse_get_user_pages`). No request says that more follows. A handle's mode is fixed when it
+//!     is opened.
 //! 16. From Linux 6.6 on, a direct handle can be mapped shared, and a direct write first drops the pages of its range
 //!     (`fuse_direct_io`). Mappings and `sendfile` fill pages even through a direct handle.
 //!
@@ -46,16 +49,17 @@
 
 mod names;
 mod pages;
+mod zeroes;
 
 pub(crate) use names::{
-    Action, CallOrigin, DirName, GRACE, GivenName, Invalidation, InvalidationProgress, KernelNames, MovedVerdict,
-    NameChange, OpenPath, OpenRetry, TICK,
+    Detach, DirName, GivenName, KernelNames, LeaseRequest, RETRY_TIMEOUT, STEP_TIMEOUT, VALIDITY_MAX,
 };
 pub(crate) use pages::{KernelPages, Refresh, ReplyKind, misplaced_pages, padded_pages, starts_page, without_padding};
+pub(crate) use zeroes::zero_runs;
 
 use std::time::Duration;
 
+/// The smallest page of Linux.
+const PAGE: u64 = 4096;
 /// How much longer than its validity the kernel may trust a name or attributes (rule 1). A tick is up to 10 ms.
 pub(crate) const KERNEL_TICKS: Duration = Duration::from_millis(25);
-/// No request waits for the natural expiry of a name whose validity is longer than this.
-pub(crate) const VALIDITY_MAX: Duration = Duration::from_secs(2);

@@ -15,13 +15,12 @@
 //! A size that is too large cannot be corrected by a notification (rule 12). Its effects on appends and mappings are
 //! kept out of the stored file by [`misplaced_pages`] and [`without_padding`].
 
+use super::{PAGE, zeroes::ServedZeroes};
 use crate::vfs::ns;
 use bytes::Bytes;
-use fusefs_types::{Attr, Hlc, Mode, Time, hooks::planted};
+use fusefs_types::{Attr, Hlc, Mode, Time, hooks::injected};
 use std::{ops::Range, time::Duration};
 
-/// The smallest page of Linux.
-const PAGE: u64 = 4096;
 const UNKNOWN: Hlc = Hlc(0);
 /// How long a file counts as shared after another mount has resized it.
 const SHARED: Duration = Duration::from_secs(10);
@@ -79,6 +78,8 @@ pub(crate) struct KernelPages {
     padding: Range<u64>,
     /// The kernel may not have applied the size of the last truncation here.
     is_cut_pending: bool,
+    /// The zeroes inside the file that its pages were filled with.
+    pub zeroes: ServedZeroes,
 }
 
 impl KernelPages {
@@ -100,6 +101,7 @@ impl KernelPages {
             is_padded: false,
             padding: 0..0,
             is_cut_pending: false,
+            zeroes: ServedZeroes::default(),
         }
     }
 
@@ -108,7 +110,7 @@ impl KernelPages {
         if is_foreign && new.change > old.change {
             (self.changed_elsewhere, self.is_change_unseen) = (new.change, true);
             // An open or a read can find the result of an own commit before that commit has its reply.
-            let own_end = if planted("own-commits-look-foreign") { 0 } else { self.written_end };
+            let own_end = if injected("own-commits-look-foreign") { 0 } else { self.written_end };
             self.was_resized_elsewhere |= !(old.size..=old.size.max(own_end)).contains(&new.size);
         }
         if new.size < old.size {
@@ -124,6 +126,7 @@ impl KernelPages {
     /// and that can arrive after later requests. So the size, which is a lower bound in either case, stays.
     pub(crate) fn forgotten(&mut self) {
         (self.filled, self.is_change_unseen) = (UNKNOWN, false);
+        self.zeroes = ServedZeroes::default();
     }
 
     /// The kernel has raised its size to `end` for a write or a copy.
@@ -148,11 +151,14 @@ impl KernelPages {
     pub(crate) fn take_write(&mut self, offset: u64, data: &[u8], is_mapped: bool) -> usize {
         let end = offset.saturating_add(data.len() as u64);
         let ends_in_padding = self.padding.start < end && end <= self.padding.end;
-        let may_be_padded = is_mapped && ends_in_padding && !planted("forgets-padding");
+        let may_be_padded = is_mapped && ends_in_padding && !injected("forgets-padding");
         let len = if may_be_padded { unpadded_len(data, offset, self.padding.start) } else { data.len() };
         let written = offset..offset.saturating_add(len as u64);
         if len > 0 && self.meets_padding(&written) {
             self.padding.start = written.end.min(self.padding.end);
+        }
+        if !is_mapped {
+            self.zeroes.written(&written);
         }
         self.written_end = self.written_end.max(written.end);
         self.is_cut_pending &= is_mapped; // other writes wait for the inode's lock
@@ -190,7 +196,7 @@ impl KernelPages {
         if std::mem::take(&mut self.was_resized_elsewhere) && (now < self.shared_until || is_open()) {
             self.shared_until = now.saturating_add(ns(SHARED));
         }
-        now < self.shared_until && !planted("caches-shared-files")
+        now < self.shared_until && !injected("caches-shared-files")
     }
 
     /// A notification has raised the size.
@@ -213,7 +219,7 @@ impl KernelPages {
     /// ones: `cp -p` and `rsync -t` can change a file without changing its size and mtime (rule 10).
     pub(crate) fn replied(&mut self, attr: &Attr) -> bool {
         self.permissions = Some((attr.mode, attr.uid, attr.gid));
-        self.revalidated(attr) && !planted("keeps-restamped-pages")
+        self.revalidated(attr) && !injected("keeps-restamped-pages")
     }
 
     /// The kernel has these attributes or newer ones, or will ask for them. Returns what [`KernelPages::replied`] does.
@@ -242,7 +248,7 @@ impl KernelPages {
     /// What an open needs that has found this version, whose size includes uncommitted writes. The kernel drops stale
     /// pages after the reply by itself, but that is too late for a concurrent open.
     pub(crate) fn before_open(&self, version: Hlc, size: u64) -> Refresh {
-        if planted("opens-refresh-nothing") {
+        if injected("opens-refresh-nothing") {
             Refresh::Nothing
         } else if (self.filled != UNKNOWN && self.filled < self.changed_elsewhere) || self.may_be_below(size) {
             Refresh::Pages
@@ -256,12 +262,14 @@ impl KernelPages {
     /// What a lock needs that was granted at this version.
     pub(crate) fn before_lock(&self, version: Hlc, size: u64) -> Refresh {
         let is_stale = !self.is_filled_with(version) || self.may_be_below(size);
-        if is_stale && !planted("locks-refresh-nothing") { Refresh::Pages } else { Refresh::Nothing }
+        if is_stale && !injected("locks-refresh-nothing") { Refresh::Pages } else { Refresh::Nothing }
     }
 
     /// Whether these attributes could be the first to show the kernel another mount's growth of the file.
     pub(crate) fn exposes_padding(&self, attr: &Attr) -> bool {
-        self.may_be_below(attr.size) && self.grown > self.filled.max(self.growth_shown) && !planted("size-before-pages")
+        self.may_be_below(attr.size)
+            && self.grown > self.filled.max(self.growth_shown)
+            && !injected("size-before-pages")
     }
 
     /// What a reply with these attributes of an open file needs.
@@ -286,7 +294,7 @@ pub(crate) fn starts_page(offset: u64) -> bool {
 
 /// The pages of a mapping without the zeroes that lie beyond the end of the file.
 pub(crate) fn without_padding(mut pages: Bytes, offset: u64, size: u64) -> Bytes {
-    if cfg!(target_os = "linux") && !planted("stores-padding") {
+    if cfg!(target_os = "linux") && !injected("stores-padding") {
         pages.truncate(unpadded_len(&pages, offset, size));
     }
     pages

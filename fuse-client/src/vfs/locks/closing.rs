@@ -5,7 +5,7 @@
 //! closes a copy of its descriptor. Only [`GUESSES_MAX`] such closes are announced. In Kubernetes the client cannot
 //! identify the holder, so every close counts toward that limit.
 
-use super::{Locks, all_of, waits::question};
+use super::{Locks, all_of, waits::query};
 use crate::vfs::request::caller;
 use fusefs_types::{
     Ino,
@@ -13,7 +13,7 @@ use fusefs_types::{
 };
 use std::time::Duration;
 
-/// How long a close waits for the partition to hear of it.
+/// How long a close waits for the partition to learn of it.
 const ANNOUNCE_MAX: Duration = Duration::from_secs(1);
 /// Closes by other or unknown processes that are announced while an owner holds locks.
 const GUESSES_MAX: u8 = 3;
@@ -56,8 +56,7 @@ impl Locks {
             state.owners.get(&(ino, *key)).is_some_and(|owner| owner.holds() && owner.origin.lock().may_end(fh, thread))
         };
         let owners = self.all_owners(ino).into_iter().filter(may_end);
-        let calls: Vec<_> =
-            owners.map(|owner| self.meta.read(question(&all_of(ino, owner), LockAsk::Closes))).collect();
+        let calls: Vec<_> = owners.map(|owner| self.meta.read(query(&all_of(ino, owner), LockAsk::Closes))).collect();
         if !calls.is_empty() {
             // Without it the locks look held until their release arrives.
             let _ = tokio::time::timeout(ANNOUNCE_MAX, futures::future::join_all(calls)).await;

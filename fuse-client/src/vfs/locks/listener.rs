@@ -1,12 +1,12 @@
-//! Questions and events of the cluster about open files and locks.
+//! Queries and events of the cluster about open files and locks.
 
 use super::Locks;
-use crate::{meta::Holders, vfs::handle::OpenTable};
+use crate::{meta::SessionListener, vfs::handle::OpenTable};
 use fusefs_data_path::DataPath;
 use fusefs_types::{Ino, lock::LockTurn};
 use std::sync::{Arc, Weak};
 
-/// Answers of this mount to the cluster: what it holds open. Passes events on to the requests that wait for locks.
+/// Replies to the cluster's queries about what this mount has open. Passes events on to requests that wait for locks.
 pub(in crate::vfs) struct Listener {
     pub open: Arc<OpenTable>,
     /// Weak: the metadata client keeps this, and the locks keep the metadata client.
@@ -16,9 +16,9 @@ pub(in crate::vfs) struct Listener {
 
 impl Listener {
     /// A closed file counts as open until its data is committed, or a refresh could replace it (PROTOCOL 107). Its
-    /// close is told then.
+    /// close is reported then, or when it turns out to be removed: its objects may be what keeps the store full.
     fn defers(&self, ino: Ino) -> bool {
-        let is_dirty = self.data.upgrade().is_some_and(|data| data.dirty_attr(ino).is_some());
+        let is_dirty = self.data.upgrade().is_some_and(|data| data.is_dirty_and_named(ino));
         if is_dirty {
             self.open.not_open(ino);
         }
@@ -26,7 +26,7 @@ impl Listener {
     }
 }
 
-impl Holders for Listener {
+impl SessionListener for Listener {
     fn holds(&self, ino: Ino) -> bool {
         self.open.holds(ino) || self.defers(ino)
     }

@@ -3,7 +3,7 @@
 
 use super::{
     Locks,
-    circles::{CircleSearch, LookingCall},
+    cycles::{CycleSearch, LookingCall},
 };
 use crate::vfs::{Request, unexpected};
 use fusefs_types::{
@@ -27,7 +27,7 @@ use tokio::{
 
 /// How long after a signal a call may come back: the kernel begins most of them again (ERESTARTSYS).
 const RESTART: Duration = Duration::from_millis(100);
-/// Longest look for a circle over several partitions. The call must ask for its turn again before its place lapses.
+/// Longest look for a cycle over several partitions. The call must query its turn again before its place expires.
 const LOOK_MAX: Duration = Duration::from_millis(1500);
 
 /// Wakes the calls of one owner that wait for locks on one inode.
@@ -101,15 +101,7 @@ impl Bells {
     }
     pub(crate) fn ring(&self, turns: &[LockTurn]) {
         let all = self.all.lock();
-        for turn in turns {
-            let (first, last) = match turn.owner {
-                Some(owner) => (owner, owner),
-                None => {
-                    (LockOwner { space: LockSpace::Posix, id: 0 }, LockOwner { space: LockSpace::Flock, id: u64::MAX })
-                }
-            };
-            all.range((turn.ino, first)..=(turn.ino, last)).for_each(|(_, bell)| bell.turn.notify_waiters());
-        }
+        turns.iter().filter_map(|turn| all.get(&(turn.ino, turn.owner))).for_each(|bell| bell.turn.notify_waiters());
     }
     /// After a call was interrupted: whether the owner waits again a moment later.
     pub(crate) async fn waits_again(&self, ino: Ino, owner: LockOwner) -> bool {
@@ -145,7 +137,7 @@ pub(super) async fn unless_interrupted<T>(rq: &Request, op: impl Future<Output =
 }
 
 /// Which lock is in the way of this one, and why the client asks.
-pub(super) fn question(x: &SetLock, ask: LockAsk) -> Read {
+pub(super) fn query(x: &SetLock, ask: LockAsk) -> Read {
     let SetLock { ino, owner, start, end, .. } = *x;
     Read::GetLock { ino, owner, start, end, write: x.op == LockOp::Write, ask }
 }
@@ -153,22 +145,22 @@ pub(super) fn question(x: &SetLock, ask: LockAsk) -> Read {
 /// What a call can prove about its wait.
 #[derive(Debug)]
 pub(super) struct WaitProof {
-    /// Ticket of the last answer, if the leader may end the wait with Deadlock.
+    /// Ticket of the last reply, if the leader may end the wait with Deadlock.
     ticket: Option<u64>,
-    /// [`Bell::gave`] at the last question.
+    /// [`Bell::gave`] at the last query.
     gave: u64,
-    search: CircleSearch,
+    search: CycleSearch,
 }
 
 impl WaitProof {
     pub(crate) fn new() -> WaitProof {
-        WaitProof { ticket: None, gave: 0, search: CircleSearch::new(Instant::now()) }
+        WaitProof { ticket: None, gave: 0, search: CycleSearch::new(Instant::now()) }
     }
 }
 
 impl Locks {
-    /// A question instead of an attempt: the partition logs nothing for waiters that only look. It also tells a new
-    /// leader that this call waits. Deadlock: the call waits for itself, in this partition or over several.
+    /// Sends a query instead of an attempt: the partition logs nothing for waiters that only look. It also informs a
+    /// new leader that this call waits. Deadlock: the call waits for itself, in this partition or over several.
     pub(super) async fn is_turn(
         &self,
         rq: &Request,
@@ -183,7 +175,7 @@ impl Locks {
         // With 0 the proof begins anew: what the owner has given up since, the others may have had meanwhile.
         let shown = proof.ticket.filter(|_| proof.gave == gave).unwrap_or(0);
         proof.gave = gave;
-        let read = question(x, LockAsk::Waits { ticket: may_end.then_some(shown) });
+        let read = query(x, LockAsk::Waits { ticket: may_end.then_some(shown) });
         let ReadReply::Lock { held, ticket } = unless_interrupted(rq, self.meta.read(read)).await? else {
             return Err(unexpected("getlock"));
         };

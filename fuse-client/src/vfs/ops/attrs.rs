@@ -1,9 +1,9 @@
 //! getattr, setattr, statfs.
 
-use super::{Change, EntryAnswer, FsStat, Request, Vfs, cache::overlay, kernel_cache::ReplyKind, unexpected};
+use super::{Change, EntryReply, FsStat, Request, Vfs, cache::overlay, kernel_cache::ReplyKind, unexpected};
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Hlc, Ino, Mode, Name, Time,
-    ops::{Replaced, SET_ON_COMMIT_LEVEL, SetAttr, SetOnCommit, SetTime, Write, WriteReply},
+    ops::{Replaced, SetAttr, SetOnCommit, SetTime, Write, WriteReply},
     quota::TreeQuota,
 };
 use std::time::Duration;
@@ -20,18 +20,14 @@ const UNLIMITED_INODES: u64 = 1 << 40;
 
 impl Vfs {
     /// Error of a request that names a file by its number. The kernel got the number from a name. When the file is
-    /// gone, the name may be another file's by now (another client renamed one over it): so the answer is not "no such
+    /// gone, the name may be another file's by now (another client renamed one over it): so the reply is not "no such
     /// file" but [`FsError::Stale`], and Linux looks the name up again by itself. The cached attributes expire, as they
     /// would only lead it back here.
     pub(super) fn by_number(&self, ino: Ino, e: FsError) -> FsError {
         if e != FsError::NotFound {
             return e;
         }
-        // Linux retries once, and a listing may have cached another inode that has lost the name, too.
-        if let Some((dir, name)) = self.coherence.given_name(ino) {
-            self.cache.names.drop_name(dir, &name);
-        }
-        self.cache.expire(ino);
+        self.coherence.lost(ino);
         FsError::Stale
     }
 
@@ -41,9 +37,7 @@ impl Vfs {
     }
 
     async fn attr_reply(&self, rq: &Request, ino: Ino, kind: ReplyKind) -> FsResult<(Attr, Duration)> {
-        self.coherence.refuse_if_misplaced(rq, ino)?;
-        let _open = self.coherence.expect_open(ino);
-        self.gate_below_root(ino).await?;
+        self.check_lease_below_root(ino).await?;
         if let Some(gone) = self.ghosts.ghost_attr(ino) {
             return Ok(gone);
         }
@@ -59,10 +53,13 @@ impl Vfs {
                 self.cache.attr_until(self.cache.now()),
             ),
         };
+        if attr.kind == FileKind::Directory {
+            self.coherence.await_moves(rq.pid, ino).await;
+        }
         self.coherence.recall_before_rename(rq, ino).await;
         self.coherence.before_reply(&attr, kind).await;
-        self.coherence.replied(&attr, None);
-        Ok(self.coherence.keep_linked(attr, self.coherence.query_ttl(ino, self.coherence.attr_ttl(until))))
+        self.coherence.replied(&attr);
+        Ok((attr, self.coherence.query_ttl(ino, self.coherence.attr_ttl(until))))
     }
 
     /// Attributes as the partition has them now, with dirty size and mtime. 1 RPC.
@@ -71,14 +68,17 @@ impl Vfs {
         Ok(self.getattr(rq, ino).await?.0)
     }
 
-    /// An entry answer from attributes of a reply, under a name.
-    pub(super) fn entry(&self, attr: &Attr, sent: u64, name: Option<(Ino, &Name)>) -> EntryAnswer {
+    /// Builds an entry reply from the attributes of a partition's reply, under a name.
+    pub(super) fn entry(&self, attr: &Attr, sent: u64, name: Option<(Ino, &Name)>) -> EntryReply {
         let shown = self.cache.learn_attr(attr, sent);
-        self.coherence.replied(&shown, name);
-        EntryAnswer {
+        self.coherence.replied(&shown);
+        if let Some((dir, name)) = name {
+            self.coherence.note_name(&shown, (dir, name.clone()), Some(Duration::ZERO));
+        }
+        EntryReply {
             attr: shown,
             attr_ttl: self.coherence.attr_ttl(self.cache.attr_until(sent)),
-            entry_ttl: self.coherence.name_ttl(self.cache.entry_until(sent)),
+            entry_ttl: Duration::ZERO,
         }
     }
 
@@ -89,8 +89,8 @@ impl Vfs {
     }
 
     async fn change_attr(&self, rq: &Request, ino: Ino, change: Change) -> FsResult<(Attr, Duration)> {
-        self.gate_change().await?;
-        if rq.resent && self.data.has_answered(rq.unique) {
+        self.check_lease_for_change().await?;
+        if rq.resent && self.data.has_applied(rq.unique) {
             return self.attr_reply(rq, ino, reply_kind(&change)).await;
         }
         if let Some(done) = self.ghosts.change_ghost(ino, &change) {
@@ -126,19 +126,16 @@ impl Vfs {
             };
         };
         super::check_size(0, size)?;
-        // With a writer here, this may be ftruncate or an open with O_TRUNC, so truncate(2) then goes unchecked too.
-        if !self.open.has_writer(ino) {
-            self.coherence.check_truncation(rq, ino).await?; // truncate(2), which opens nothing
-        }
         if self.loses_set_id(rq, &self.drop_capability(self.cache.attr(ino).await?.0).await?) {
             rq.kill_privileges();
         }
         self.before_cut(rq, ino, size).await?;
         // A truncation that cuts nothing in the partition leaves `trunc_seq` as it is. If this process is killed then,
         // the journal brings back what was cut only here. So that is committed first, if it can be done soon. Not so
-        // for a request that was sent again: the partition may have executed it, and would cut nothing any more.
+        // if an earlier client sent this truncation: the partition may have executed it, and would not cut again.
+        let is_sent = rq.resent && self.data.has_sent_truncation(ino);
         let in_partition = self.cache.inodes.newest(ino).map_or(0, |attr| attr.size);
-        if !rq.resent && in_partition <= size && self.data.dirty_attr(ino).is_some_and(|dirty| dirty.size > size) {
+        if !is_sent && in_partition <= size && self.data.dirty_attr(ino).is_some_and(|dirty| dirty.size > size) {
             let _ = self.data.flush(ino).await; // the truncation drops what stays
         }
         // An explicit mtime has the pages written back, which would wait for the reads that this holds.
@@ -157,11 +154,11 @@ impl Vfs {
     }
 
     /// Sets attributes behind the uncommitted bytes of a small file, for the command that commits these. The
-    /// application is answered when the journal has them. None = they have to go alone.
+    /// application gets its reply when the journal has them. None = they have to go alone.
     async fn set_on_commit(&self, rq: &Request, ino: Ino, change: &Change) -> Option<(Attr, Duration)> {
         // A partition may have executed what is sent again. What was stored into a mapping may come later, with its own
         // time.
-        let alone = rq.resent || self.open.may_be_mapped(ino) || self.meta.level(ino) < SET_ON_COMMIT_LEVEL;
+        let alone = rq.resent || self.open.may_be_mapped(ino);
         if alone || self.data.dirty_attr(ino).is_none() {
             return None;
         }
@@ -179,7 +176,7 @@ impl Vfs {
         let untold = self.cache.untold(ino);
         let shown = overlay(self.cache.inodes.newest(ino).unwrap_or(known), untold);
         self.coherence.before_reply(&shown, ReplyKind::Change).await;
-        self.coherence.replied(&shown, None);
+        self.coherence.replied(&shown);
         Some((shown, self.coherence.attr_ttl(until)))
     }
 
@@ -190,7 +187,7 @@ impl Vfs {
                 self.coherence.write_mapped_back(ino).await;
                 // `tar` and `cp -p` go on to set owner and mode. A delegate sends all of that in one batch with the
                 // create, unless a commit comes in between: then each of them waits for the other.
-                if self.meta.answers(ino).await {
+                if self.meta.would_write_behind(ino).await {
                     self.data.defer_staging(ino);
                 }
                 self.data.set_explicit_mtime_to(ino, mtime).await;
@@ -225,7 +222,7 @@ impl Vfs {
                     self.cache.inodes.accept_set_id(ino);
                 }
                 self.coherence.before_reply(&shown, reply_kind(&change)).await;
-                self.coherence.replied(&shown, None);
+                self.coherence.replied(&shown);
                 Ok((shown, self.coherence.attr_ttl(self.cache.attr_until(sent))))
             }
             _ => Err(unexpected("setattr")),

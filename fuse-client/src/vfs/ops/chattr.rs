@@ -27,7 +27,7 @@ pub(super) fn check_open(attr: &Attr, flags: i32) -> FsResult<()> {
 impl Vfs {
     /// The flags of an inode, and its project. Always 1 RPC: chattr(1) sets what it reads here again.
     pub async fn inode_flags(&self, _rq: &Request, ino: Ino) -> FsResult<(u32, u32)> {
-        self.gate().await?;
+        self.check_lease().await?;
         self.cache.expire(ino);
         let (attr, _) = self.cache.attr(ino).await?;
         Ok((attr.flags & inode_flags::ALL, attr.project))
@@ -36,7 +36,7 @@ impl Vfs {
     /// Sets the flags of an inode. NotSupported for flags that no inode has here, and for another `project`. 1 RPC,
     /// after the dirty bytes of a file that shall not change any more.
     pub async fn set_inode_flags(&self, rq: &Request, ino: Ino, flags: u32, project: Option<u32>) -> FsResult<()> {
-        self.gate_change().await?;
+        self.check_lease_for_change().await?;
         let attr = self.cache.shown_attr(ino).await?;
         if flags & !inode_flags::ALL != 0 || project.is_some_and(|project| project != attr.project) {
             return Err(FsError::NotSupported);
@@ -51,13 +51,8 @@ impl Vfs {
         let write = Write::SetAttr(SetAttr { ino, flags: Some(change), ..SetAttr::default() });
         let WriteReply::Attr(attr) = self.mutate(rq, write).await? else { return Err(unexpected("setattr")) };
         self.cache.learn_own_attr(&attr, sent);
-        if !rq.resent && inode_flags::changed(attr.flags, change) != attr.flags {
-            return Err(FsError::NotSupported); // a metanode of an earlier version has not looked at them
-        }
         // The kernel has asked for nothing but the flags, and shows the ctime that it knows.
-        if let Some(kernel) = self.coherence.channel.get().await {
-            kernel.inval_attr(ino).await;
-        }
+        self.coherence.invalidate_attr(ino).await;
         Ok(())
     }
 

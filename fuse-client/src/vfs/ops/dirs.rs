@@ -2,9 +2,10 @@
 
 use super::handle::{Handle, HandleKind};
 use super::{
-    DirItem, EntryAnswer, Lookup, OpenAnswer, Request, Vfs,
+    DirItem, EntryReply, Lookup, OpenReply, Request, Vfs,
     cache::{KnownName, overlay},
     coherence::HeldFile,
+    kernel_cache::DirName,
     unexpected,
 };
 use crate::meta::Settle;
@@ -24,11 +25,14 @@ use std::time::Duration;
 /// Readdir offset behind `..`; cookies of names are above it.
 const AFTER_DOTS: u64 = 2;
 
-/// Questions about remote children that a listing has under way, at most.
+/// Queries about remote children that a listing has under way, at most.
 const REMOTE_ATTRS_AT_ONCE: usize = 32;
 
 /// How often a lookup asks for a name whose inode was removed meanwhile.
 const LOOKUPS_MAX: usize = 8;
+
+/// The attributes of the inode that has a name, and until when they are valid.
+type Found = (Attr, u64);
 
 /// Which attributes a listing gives.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -123,102 +127,84 @@ impl DirPage {
 }
 
 impl Vfs {
-    /// Looks a name up. 0 RPCs while the name and its attributes are valid, or it is absent under a lease or a
-    /// delegation; else 1 (2 when the inode lives in another partition than its name). With exact names, a name is
-    /// valid while a lease on its directory holds. The kernel keeps no absent name: it could not be told in time.
+    /// Looks a name up. 0 RPCs under a lease or a delegation while the attributes are valid; else 1 (2 when the inode
+    /// lives in another partition than its name). The kernel keeps no absent name: it could not be told in time.
     pub async fn lookup(&self, rq: &Request, parent: Ino, name: Bytes) -> FsResult<Lookup> {
-        let removed = RemovedId::of_hidden_name(&name);
-        match (self.lookup_and_hold(rq, parent, name).await?, removed) {
-            (Lookup::Absent(_), Some(id)) => self.find_removed(rq, id).await,
-            (Lookup::Found(mut entry), _) => {
-                entry.attr_ttl = self.coherence.query_ttl(entry.attr.ino, entry.attr_ttl);
-                Ok(Lookup::Found(entry))
-            }
-            (absent, _) => Ok(absent),
+        let (began, removed) = (self.cache.now(), RemovedId::of_hidden_name(&name));
+        self.coherence.reached(parent);
+        self.check_lease().await?;
+        self.access.permit(rq, parent, SEARCH).await?;
+        let name = (parent, Name::new(name)?);
+        let found = self.find_and_hold(&name).await;
+        if matches!(found, Ok(None) | Err(FsError::NotFound)) {
+            self.coherence.missed(&name);
+        }
+        match (found?, removed) {
+            (Some(found), _) => self.coherence.give_name(rq, found, name, began).await.map(Lookup::Found),
+            (None, Some(id)) => self.find_removed(rq, id).await,
+            (None, None) => Ok(Lookup::Absent(Duration::ZERO)),
         }
     }
 
-    /// Looks a name up. If the thread is retrying an open, this also holds the file for it, at 1 more RPC.
-    async fn lookup_and_hold(&self, rq: &Request, parent: Ino, name: Bytes) -> FsResult<Lookup> {
-        let names = &self.coherence.names;
-        let begin = || names.with(|names, now| names.begin_lookup(rq.pid, parent, &name, now));
+    /// If the name is contended, this also holds its file, at 1 more RPC.
+    async fn find_and_hold(&self, name: &DirName) -> FsResult<Option<Found>> {
         for _ in 0..LOOKUPS_MAX {
-            let is_retry = begin();
-            let found = self.lookup_here(rq, parent, name.clone()).await?;
-            let Lookup::Found(entry) = found else {
-                names.with(|names, now| names.missed(rq.pid, parent, &name, now));
-                return Ok(found);
-            };
-            if entry.attr.kind != FileKind::Regular || !is_retry {
-                return Ok(found);
+            let found = self.find(name).await?;
+            let needs_hold = |(attr, _): &Found| attr.kind == FileKind::Regular && self.coherence.is_contended(name);
+            let Some((Attr { ino, .. }, _)) = found.filter(needs_hold) else { return Ok(found) };
+            if let Some(held) = self.open_entry(name, Some(ino)).await? {
+                return Ok(Some(held));
             }
-            let name = Name::new(name.clone())?;
-            if let Some(entry) = self.coherence.hold_for_retry(rq, entry, (parent, &name)).await {
-                return Ok(Lookup::Found(entry));
-            }
-            if let Some((entry, file)) = self.open_entry(rq, parent, &name).await? {
-                self.coherence.hold(rq, file);
-                return Ok(Lookup::Found(entry));
+            self.cache.names.drop_name(name.0, &name.1);
+            if let Some(held) = self.open_entry(name, None).await? {
+                return Ok(Some(held));
             }
         }
-        begin();
-        self.lookup_here(rq, parent, name.clone()).await
+        self.find(name).await
     }
 
-    /// Has the directory's leader find and open what has a name now, so that no round trip of this client lies between
-    /// the two. 1 RPC. None: the name is absent, or the leader cannot do that.
-    async fn open_entry(&self, rq: &Request, parent: Ino, name: &Name) -> FsResult<Option<(EntryAnswer, HeldFile)>> {
-        let (unknown, sent) = (self.open.creating(), self.cache.now());
+    /// Opens and holds the inode if it has this name. Without one, the directory's leader finds and opens what has the
+    /// name now, so that no round trip of this client lies between the two. 1 RPC. None: there is no such inode, or the
+    /// leader cannot do that.
+    async fn open_entry(&self, name: &DirName, ino: Option<Ino>) -> FsResult<Option<Found>> {
+        let (known, sent) = (ino.map(|ino| HeldFile::new(&self.open, ino)), self.cache.now());
+        let unknown = ino.is_none().then(|| self.open.creating());
         self.cache.miss();
-        let open = Read::Open { ino: parent, write: false, name: Some((parent, name.clone())), beyond: None };
+        let open = Read::Open { ino: ino.unwrap_or(name.0), write: false, name: Some(name.clone()), beyond: None };
         let attr = match self.meta.read(open).await {
-            Ok(ReadReply::Attr(attr)) => attr,
+            Ok(ReadReply::Attr(attr)) if attr.nlink > 0 || ino.is_none() => attr,
             Ok(_) | Err(FsError::NotFound) => return Ok(None),
             Err(e) => return Err(e),
         };
-        let file = HeldFile::new(&self.open, attr.ino);
+        self.coherence.hold(known.unwrap_or_else(|| HeldFile::new(&self.open, attr.ino)));
         drop(unknown);
-        let (attr, until) = (self.cache.learn_attr(&attr, sent), (self.cache.attr_until(sent), 0));
-        Ok(Some((self.coherence.give_fresh_name(rq, attr, (parent, name), until).await?, file)))
+        Ok(Some((self.cache.learn_attr(&attr, sent), self.cache.attr_until(sent))))
     }
 
-    async fn lookup_here(&self, rq: &Request, parent: Ino, name: Bytes) -> FsResult<Lookup> {
-        self.gate().await?;
-        self.access.permit(rq, parent, SEARCH).await?;
-        let name = Name::new(name)?;
-        let now = self.cache.now();
-        let known = self.cache.known_name(parent, &name, now);
-        match known {
-            Some(KnownName::Absent(_)) | None if self.cache.is_surely_absent(parent, &name, now) => {
+    /// What has a name at some moment of this call.
+    async fn find(&self, entry: &DirName) -> FsResult<Option<Found>> {
+        let ((parent, name), now) = ((entry.0, &entry.1), self.cache.now());
+        let leased = match self.cache.names.get_leased(parent, name, now) {
+            Some(KnownName::Absent(_)) => {
                 self.cache.hit();
-                return Ok(Lookup::Absent(Duration::ZERO));
+                return Ok(None);
             }
-            Some(KnownName::Is(ino, _, until)) => match self.attr_at(ino, parent, &name).await {
-                // Another file has the name by now, or none has.
-                Ok((attr, _)) if attr.nlink == 0 => self.cache.names.drop_name(parent, &name),
-                Ok((attr, _)) if !self.coherence.claim_found_name(rq, &attr, (parent, &name)).await => {}
-                Ok((attr, attr_until)) => {
-                    let until = (attr_until, until.min(self.cache.entry_until(self.cache.now())));
-                    return self.coherence.give_name(rq, attr, (parent, &name), until).await.map(Lookup::Found);
-                }
-                Err(FsError::NotFound | FsError::Stale) => self.cache.names.drop_name(parent, &name),
+            Some(KnownName::Is(ino, ..)) => Some(ino),
+            None => self.coherence.leased_entry(entry),
+        };
+        if let Some(ino) = leased {
+            match self.attr_at(ino, parent, name).await {
+                Ok(found) if found.0.nlink > 0 => return Ok(Some(found)),
+                Ok(_) | Err(FsError::NotFound | FsError::Stale) => self.cache.names.drop_name(parent, name),
                 Err(e) => return Err(e),
-            },
-            Some(KnownName::Absent(_)) | None => {}
-        }
-        // A lease delays the changes of other mounts, so a single miss takes none.
-        let lease = self.settings.exact_names || matches!(known, Some(KnownName::Absent(_)));
-        match self.lookup_remote(rq, parent, &name, lease).await {
-            // This may be the revalidation of a dentry. Linux would ignore its error, and look the name up again.
-            Err(FsError::NotFound)
-                if matches!(known, Some(KnownName::Is(..))) || self.cache.names.had_target(parent, &name) =>
-            {
-                self.cache.names.drop_name(parent, &name);
-                Err(FsError::NotFound)
             }
-            Err(FsError::NotFound) => Err(self.coherence.lookup_failed(rq, parent, &name).await),
-            other => other,
         }
+        // A lease on the directory delays the changes of other mounts, so a single lookup takes none.
+        let lease = match self.cache.known_name(parent, name, now) {
+            Some(KnownName::Is(_, kind, _)) => !self.coherence.leases_entries(parent, kind),
+            known => known.is_some(),
+        };
+        self.lookup_remote(entry, lease).await
     }
 
     /// Whether cached attributes that are valid until then may be older than this name of their inode. A file that is
@@ -237,66 +223,57 @@ impl Vfs {
         self.cache.attr(ino).await
     }
 
-    /// Asks for the name, then for the attributes if another partition has them. An inode that was removed between the
-    /// two questions may have been replaced: then the directory's leader fetches both.
-    async fn lookup_remote(&self, rq: &Request, parent: Ino, name: &Name, lease: bool) -> FsResult<Lookup> {
-        let (mut gone, mut is_replaced) = (None, false);
+    /// Queries the name, then the attributes if another partition has them. An inode that was removed between the two
+    /// queries may have been replaced: then the directory's leader fetches both.
+    async fn lookup_remote(&self, wanted: &DirName, lease: bool) -> FsResult<Option<Found>> {
+        let ((parent, name), mut gone, mut is_replaced) = ((wanted.0, &wanted.1), None, false);
         for _ in 0..LOOKUPS_MAX {
             self.cache.miss();
             let sent = self.cache.now();
             let ticket = lease.then(|| self.cache.names.ticket(parent));
-            let question = Read::Lookup { parent, name: name.clone(), lease };
-            let ReadReply::Entry { entry, attr, parent: dir, lease_ms } = self.meta.read(question).await? else {
+            let query = Read::Lookup { parent, name: name.clone(), lease };
+            let ReadReply::Entry { entry, attr, parent: dir, lease_ms } = self.meta.read(query).await? else {
                 return Err(unexpected("lookup"));
             };
-            let until = if entry.is_some() { self.cache.entry_until(sent) } else { self.cache.negative_until(sent) };
-            self.cache.names.learn(&dir, name, entry, until, self.cache.attr_until(sent));
+            self.cache.names.learn(&dir, name, entry, self.cache.entry_until(sent), self.cache.attr_until(sent));
             if let Some(ticket) = ticket.filter(|_| lease_ms > 0) {
                 self.cache.names.lease(ticket, &dir, sent.saturating_add(u64::from(lease_ms) * 1_000_000));
             }
             self.cache.learn_attr(&dir, sent);
-            let Some((ino, _)) = entry else { return Ok(Lookup::Absent(Duration::ZERO)) };
+            let Some((ino, _)) = entry else { return Ok(None) };
             if let Some(attr) = attr {
-                let (attr, until) = (self.cache.learn_attr(&attr, sent), (self.cache.attr_until(sent), until));
-                return self.coherence.give_fresh_name(rq, attr, (parent, name), until).await.map(Lookup::Found);
+                self.cache.note_use(ino, sent);
+                return Ok(Some((self.cache.learn_attr(&attr, sent), self.cache.attr_until(sent))));
             }
             match self.attr_at(ino, parent, name).await {
                 Ok((attr, _)) if attr.nlink == 0 => self.cache.expire(ino),
-                Ok((attr, attr_until)) => {
-                    return self
-                        .coherence
-                        .give_fresh_name(rq, attr, (parent, name), (attr_until, until))
-                        .await
-                        .map(Lookup::Found);
-                }
+                Ok(found) => return Ok(Some(found)),
                 Err(FsError::NotFound) => {}
                 Err(e) => return Err(e),
             }
             self.cache.names.drop_name(parent, name);
-            if let Some((entry, _)) = self.open_entry(rq, parent, name).await? {
-                return Ok(Lookup::Found(entry));
+            if let Some(found) = self.open_entry(wanted, None).await? {
+                return Ok(Some(found));
             }
             // A name that keeps leading to no inode is damaged, and not being replaced.
             is_replaced |= gone.replace(ino).is_some_and(|before| before != ino);
         }
-        if is_replaced { Err(FsError::Stale) } else { Ok(Lookup::Absent(Duration::ZERO)) }
+        if is_replaced { Err(FsError::Stale) } else { Ok(None) }
     }
 
     /// The kernel dropped references to the inode, which were not the last ones if it is open. 0 RPCs.
     pub fn forget(&self, ino: Ino) {
-        if !self.open.is_open(ino) {
-            self.coherence.pages(ino, |pages| pages.forgotten());
-        }
+        self.coherence.forgotten(ino);
         self.ghosts.forget_ghost(ino);
     }
 
     /// Opens a directory stream. 0 RPCs: the first readdir asks.
-    pub async fn opendir(&self, rq: &Request, ino: Ino, flags: i32) -> FsResult<OpenAnswer> {
-        self.gate_below_root(ino).await?;
+    pub async fn opendir(&self, rq: &Request, ino: Ino, flags: i32) -> FsResult<OpenReply> {
+        self.check_lease_below_root(ino).await?;
         self.access.permit(rq, ino, READ).await?;
         self.ghosts.opened(ino);
         let fh = Handle { flags, kind: HandleKind::Directory, number: (rq.unique >> 1) as u32 }.pack();
-        Ok(OpenAnswer { fh, keep_cache: false, direct_io: false })
+        Ok(OpenReply { fh, keep_cache: false, direct_io: false })
     }
 
     /// Closes a directory stream. 0 RPCs.
@@ -307,16 +284,16 @@ impl Vfs {
 
     /// Entries behind `offset`: 1 RPC per `READDIR_ENTRIES_MAX` names, 0 while the stream's page lasts. Reading from
     /// the start always asks.
-    pub async fn readdir(&self, rq: &Request, ino: Ino, fh: u64, offset: u64, plus: bool) -> FsResult<DirPage> {
-        let page = self.list(rq, ino, fh, offset, if plus { Attrs::All } else { Attrs::None }).await?;
+    pub async fn readdir(&self, _rq: &Request, ino: Ino, fh: u64, offset: u64, plus: bool) -> FsResult<DirPage> {
+        let page = self.list(ino, fh, offset, if plus { Attrs::All } else { Attrs::None }).await?;
         self.was_listed(ino, fh);
         Ok(page)
     }
 
     /// As [`Vfs::readdir`] with `plus`, but attributes of children that live in other partitions stay unknown: no RPC
     /// per child. For transports that can send an entry without attributes.
-    pub async fn readdir_known(&self, rq: &Request, ino: Ino, fh: u64, offset: u64) -> FsResult<DirPage> {
-        let page = self.list(rq, ino, fh, offset, Attrs::Known).await?;
+    pub async fn readdir_known(&self, _rq: &Request, ino: Ino, fh: u64, offset: u64) -> FsResult<DirPage> {
+        let page = self.list(ino, fh, offset, Attrs::Known).await?;
         self.was_listed(ino, fh);
         Ok(page)
     }
@@ -327,8 +304,8 @@ impl Vfs {
         }
     }
 
-    async fn list(&self, rq: &Request, ino: Ino, fh: u64, offset: u64, attrs: Attrs) -> FsResult<DirPage> {
-        self.gate().await?;
+    async fn list(&self, ino: Ino, fh: u64, offset: u64, attrs: Attrs) -> FsResult<DirPage> {
+        self.check_lease().await?;
         let before = self.listings.get((ino, fh));
         if offset > 0
             && let Some(page) = &before
@@ -342,11 +319,7 @@ impl Vfs {
             (Some(p), _) if p.entries.last().is_some_and(|e| e.cookie == after) => p.walk,
             _ => Some((u64::MAX, 0)), // not from the start: never complete
         };
-        let fetched = self.fetch_page(ino, after, attrs, walk).await;
-        if offset == 0 && fetched.as_ref().map_or_else(|e| *e == FsError::NotFound, |page| page.dir.nlink == 0) {
-            self.coherence.check_removed_listing(rq, ino).await?;
-        }
-        let mut page = match fetched {
+        let mut page = match self.fetch_page(ino, after, attrs, walk).await {
             Ok(page) => page,
             // Removed while it is open: it has no names.
             Err(e) => {
@@ -419,15 +392,11 @@ impl Vfs {
             let (name, offset) = (Bytes::from_static(name), position as u64 + 1);
             // The kernel reads nothing but the number of the dots.
             let dot =
-                || EntryAnswer { attr: Attr { ino, ..page.dir }, attr_ttl: Duration::ZERO, entry_ttl: Duration::ZERO };
+                || EntryReply { attr: Attr { ino, ..page.dir }, attr_ttl: Duration::ZERO, entry_ttl: Duration::ZERO };
             return Some(DirItem { name, ino, kind: FileKind::Directory, offset, entry: plus.then(dot) });
         }
         let e = page.entries.get(position - 2)?;
-        let trusted = || {
-            self.cached_entry(page.dir.ino, e)
-                .filter(|known| self.coherence.claim_name(&known.attr, (page.dir.ino, &e.name)))
-        };
-        let entry = if plus { trusted().or_else(|| self.momentary(e)) } else { None };
+        let entry = if plus { self.cached_entry(page.dir.ino, e).or_else(|| self.momentary(e)) } else { None };
         Some(DirItem { name: e.name.bytes().clone(), ino: e.ino, kind: e.kind, offset: e.cookie, entry })
     }
 
@@ -440,48 +409,47 @@ impl Vfs {
     pub fn gave(&self, page: &DirPage, item: &DirItem) {
         let Some(entry) = item.entry.filter(|_| item.offset > AFTER_DOTS) else { return };
         let Ok(name) = Name::new(item.name.clone()) else { return };
-        if !entry.entry_ttl.is_zero() || !entry.attr_ttl.is_zero() {
-            self.coherence.replied(&entry.attr, Some((page.dir.ino, &name)));
-        } else if item.kind == FileKind::Directory {
-            self.coherence.names.with(|names, _| names.directories.note(item.ino, page.dir.ino, &name, 0));
+        if !entry.attr_ttl.is_zero() {
+            self.coherence.replied(&entry.attr);
         }
+        self.coherence.note_name(&entry.attr, (page.dir.ino, name), None);
     }
 
     /// What a page says about a name that the caches no longer vouch for, with what is known to be newer: right at some
     /// moment, valid for no time, so the kernel asks again before it uses it.
-    fn momentary(&self, e: &DirEntry) -> Option<EntryAnswer> {
+    fn momentary(&self, e: &DirEntry) -> Option<EntryReply> {
         let read = e.attr?;
         let untold = self.cache.untold(e.ino);
         let newest = self.cache.inodes.newest(e.ino).filter(|a| a.change > read.change).unwrap_or(read);
-        Some(EntryAnswer { attr: overlay(newest, untold), attr_ttl: Duration::ZERO, entry_ttl: Duration::ZERO })
+        Some(EntryReply { attr: overlay(newest, untold), attr_ttl: Duration::ZERO, entry_ttl: Duration::ZERO })
     }
 
     fn parent_of(&self, dir: &Attr) -> Ino {
         if dir.ino == self.settings.root || dir.parent.0 == 0 { dir.ino } else { dir.parent }
     }
 
-    fn cached_entry(&self, dir: Ino, e: &DirEntry) -> Option<EntryAnswer> {
+    fn cached_entry(&self, dir: Ino, e: &DirEntry) -> Option<EntryReply> {
         let now = self.cache.now();
-        let Some(KnownName::Is(ino, _, until)) = self.cache.known_name(dir, &e.name, now) else { return None };
+        let Some(KnownName::Is(ino, ..)) = self.cache.known_name(dir, &e.name, now) else { return None };
         let untold = self.cache.untold(ino);
         let is_usable =
             |known: &(Attr, u64)| ino == e.ino && (e.attr.is_some() || !self.predates_name(known, dir, &e.name));
         let (attr, attr_until) = self.cache.known_attr(ino, now).filter(is_usable)?;
-        Some(EntryAnswer {
+        Some(EntryReply {
             attr: overlay(attr, untold),
             attr_ttl: self.coherence.attr_ttl(attr_until),
-            entry_ttl: self.coherence.name_ttl(until),
+            entry_ttl: Duration::ZERO,
         })
     }
 
-    /// Directory changes are durable when their partition has answered them. 0 RPCs; with a delegation 1 if some are
+    /// Directory changes are durable when their partition has replied to them. 0 RPCs; with a delegation 1 if some are
     /// pending. Where close(2) does not wait, this also makes every file durable that was closed before, wherever it
     /// is: sync(2) does not get here.
     pub async fn fsyncdir(&self, _rq: &Request, ino: Ino) -> FsResult<()> {
-        self.gate().await?;
+        self.check_lease().await?;
         if self.settings.quick_close {
             self.data.settle_closed().await?;
-            let _ = self.meta.settle(None, Settle::Sync).await; // what is lost elsewhere is told there
+            let _ = self.meta.settle(None, Settle::Sync).await; // what is lost elsewhere is reported there
         }
         self.meta.settle(Some(ino), Settle::Sync).await
     }

@@ -2,9 +2,9 @@
 
 use super::chattr::{check_open, check_write};
 use super::handle::Handle;
-use super::{OpenAnswer, Request, Vfs, check_size, lost_data::UntakenPages, unexpected};
+use super::{OpenReply, Request, Vfs, check_size, lost_data::UntakenPages, unexpected};
 use super::{cache::is_set_id, coherence::is_cached_append};
-use crate::meta::Settle;
+use crate::meta::{Settle, unless_suspended};
 use bytes::Bytes;
 use fusefs_data_path::{
     AppendPart, Deadline, DirtyAttr, ExtentMap, FileBytes, FirstExtents, WriteContext, journal::Fingerprint,
@@ -48,7 +48,7 @@ impl Drop for Opening<'_> {
             if let Some(unique) = self.resent {
                 self.vfs.open.disown(unique);
             }
-            // If the cluster was told of this open, it soon hears of its end.
+            // If this open was reported to the cluster, it soon learns of its end.
             self.vfs.open.abandon(self.ino);
         }
     }
@@ -61,28 +61,25 @@ impl Vfs {
         Opening { vfs: self, ino, resent: rq.resent.then_some(rq.unique), keep: false }
     }
 
-    /// Opens a file. 1 round trip: close-to-open consistency needs the attributes as of now, and the partition checks
-    /// whether the name by which the kernel came still leads here. The kernel keeps its pages only if the file has not
-    /// changed since they were read, and its attributes only if they are of this version. [`FsError::Stale`] when the
-    /// name leads to another file by now, or is gone: the kernel looks it up again. An open for reading brings the
-    /// first extents with up to 256 KiB inline, unless they are known: reading a small file is 0 RPCs then.
-    pub async fn open(&self, rq: &Request, ino: Ino, flags: i32) -> FsResult<OpenAnswer> {
+    /// Opens a file. 1 round trip: close-to-open consistency needs the attributes as of now. The kernel keeps its pages
+    /// only if the file has not changed since they were read, and its attributes only if they are of this version.
+    /// [`FsError::Stale`] when the file was freed since its lookup: the kernel looks the name up again. An open for
+    /// reading brings the first extents with up to 256 KiB inline, unless they are known: reading a small file is 0
+    /// RPCs then.
+    pub async fn open(&self, rq: &Request, ino: Ino, flags: i32) -> FsResult<OpenReply> {
         let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
         if write {
-            self.gate_change().await?;
+            self.check_lease_for_change().await?;
         } else {
-            self.gate().await?;
+            self.check_lease().await?;
             self.refused_moves.check_open(rq, ino)?;
         }
         let opening = self.opening(rq, ino);
         self.cache.miss();
         let sent = self.cache.now();
-        let retry = self.coherence.end_retry(rq);
-        let is_held = retry.as_ref().is_some_and(|retry| retry.holds(ino, flags));
-        let name = if is_held { None } else { self.coherence.resolved_name(rq, ino, false).await };
         let mut first = (rights(flags) & READ != 0).then(|| self.data.first_extents(ino));
         let beyond = first.as_ref().map(FirstExtents::known);
-        let reply = match self.coherence.open_named(ino, write, name.as_ref(), beyond).await {
+        let reply = match self.coherence.open_inode(ino, write, beyond).await {
             Ok(ReadReply::Attr(attr)) => Ok(attr),
             Ok(ReadReply::Extents { attr, extents, inline, end }) => {
                 if let Some(first) = first.take() {
@@ -93,13 +90,8 @@ impl Vfs {
             Ok(_) => Err(unexpected("open")),
             Err(e) => Err(e),
         };
-        drop(first); // what is learnt below voids only answers that are still on their way
-        let arrived = if is_held && reply.is_ok() { reply } else { self.coherence.validate_open(rq, reply, ino, name) };
-        if retry.is_none() && !rq.by_handle && matches!(arrived, Err(FsError::Stale)) {
-            self.coherence.expire_before_retry(ino).await;
-            self.coherence.begin_retry(rq, flags);
-        }
-        let attr = arrived?;
+        drop(first); // what is learnt below voids only replies that are still on their way
+        let attr = reply.map_err(|e| self.by_number(ino, e))?;
         let shown = self.cache.learn_attr(&attr, sent);
         // An NFS client checks when the application opens the file, which may be long before this.
         if !rq.by_handle {
@@ -121,8 +113,8 @@ impl Vfs {
     /// of last closes once a second, all together, and sooner only if the cluster asked who holds the inode. Bytes
     /// written through a mapping after the last close are committed now.
     ///
-    /// A release that the kernel sends again may have ended its handle in an earlier process that did not tell the
-    /// cluster: then the cluster is told now, if the inode is not open here any more.
+    /// A release that the kernel sends again may have ended its handle in an earlier process that did not report it to
+    /// the cluster. Then it is reported now, if the inode is not open here any more.
     pub async fn release(&self, rq: &Request, ino: Ino, fh: u64) {
         if Handle::unpack(fh).is_none() {
             return;
@@ -138,7 +130,7 @@ impl Vfs {
         }
     }
 
-    /// An orphan is not held here any more, and the cluster waits to hear of it.
+    /// An orphan is not open here any more, and the cluster waits for a report of that.
     pub(super) fn tell_closed(&self, ino: Ino) {
         self.cache.expire(ino);
         self.meta.tell_closes();
@@ -151,9 +143,9 @@ impl Vfs {
 
     /// Reads at most `len` bytes. 0 metadata RPCs while attributes are valid and the extents are known; 0 requests to
     /// the store and 0 copies for what this mount has written or read before, as far as its cache goes. Waits for
-    /// writes to this range that came before, if the kernel keeps the answer.
+    /// writes to this range that came before, if the kernel keeps the reply. Commits the appends that it reaches.
     pub async fn read_parts(&self, rq: &Request, ino: Ino, fh: u64, offset: u64, len: u32) -> FsResult<FileBytes> {
-        self.gate().await?;
+        self.check_lease().await?;
         let handle = Handle::unpack(fh).ok_or(FsError::BadHandle)?;
         // Bounds how long a reader may go on with an old extent map.
         let (mut attr, _) = self.cache.attr(ino).await?;
@@ -161,20 +153,21 @@ impl Vfs {
         let is_cached = !handle.is_direct() || rq.fills_pages();
         let asked = offset..offset.saturating_add(len.into());
         if is_cached && self.coherence.await_writes(ino, asked.clone(), attr.size).await {
-            self.gate().await?;
+            self.check_lease().await?;
             (attr, _) = self.cache.attr(ino).await?;
         }
-        let mut bytes = self.data.read_parts(ino, offset, len as usize).await?;
+        let read = || unless_suspended(&*self.meta, self.data.read_placed(ino, offset, len as usize, is_cached));
+        let mut bytes = read().await?;
         if (bytes.len() as u64) < attr.size.saturating_sub(offset).min(len.into()) {
             // The extents were older than the attributes. The kernel would show zeroes up to the size that it knows.
             self.data.invalidate(ino);
-            bytes = self.data.read_parts(ino, offset, len as usize).await?;
+            bytes = read().await?;
         }
         let is_padded = bytes.len() < len as usize && is_cached && rq.is_under_way();
         if is_padded && self.coherence.delay_short_read(ino, offset, bytes.is_empty(), attr.size).await {
-            bytes = self.data.read_parts(ino, offset, len as usize).await?; // a write may have landed there
+            bytes = read().await?; // a write may have landed there
         }
-        self.coherence.note_read(rq, ino, asked, offset.saturating_add(bytes.len() as u64));
+        self.coherence.note_read(rq, ino, asked, &bytes);
         self.cache.atimes.read(&attr, handle.flags);
         Ok(bytes)
     }
@@ -185,17 +178,21 @@ impl Vfs {
     /// write failed in the middle.
     pub async fn write(&self, rq: &Request, ino: Ino, fh: u64, offset: u64, data: Bytes, flags: i32) -> FsResult<u32> {
         let mut pages = UntakenPages { open: &self.open, of: rq.is_mapped().then_some(ino) };
+        if rq.is_mapped() {
+            self.locks.report_stores(ino, offset.saturating_add(data.len() as u64)).await;
+        }
         let written = self.take_write(rq, (ino, fh), offset, data, flags).await;
         self.coherence.note_written(ino, offset, written.unwrap_or(0));
         // A full volume is left to `msync`, as on a local disk.
-        let is_loss = |error: &FsError| matches!(error.errno(), libc::ESTALE | libc::EIO | libc::ETIMEDOUT);
+        let is_loss =
+            |error: &FsError| matches!(error.errno(), libc::ESTALE | libc::EIO | libc::ETIMEDOUT | libc::EACCES);
         pages.of.take_if(|_| !written.as_ref().is_err_and(is_loss));
         written
     }
 
     async fn take_write(&self, rq: &Request, file: (Ino, u64), offset: u64, data: Bytes, flags: i32) -> FsResult<u32> {
         let (ino, fh) = file;
-        self.gate_change().await?;
+        self.check_lease_for_change().await?;
         let handle = Handle::unpack(fh).ok_or(FsError::BadHandle)?;
         let len = u32::try_from(data.len()).map_err(|_| FsError::Invalid)?;
         if len == 0 {
@@ -217,7 +214,7 @@ impl Vfs {
             None => false,
         };
         if has_waited {
-            self.gate_change().await?;
+            self.check_lease_for_change().await?;
             (attr, _) = self.cache.attr(ino).await?;
         }
         check_write(rq, &attr, false)?;
@@ -226,7 +223,6 @@ impl Vfs {
         let mut attr = self.strip(rq, attr).await?;
         let part = cached.as_ref().map_or(AppendPart::Whole, |written| self.coherence.append_part(ino, fh, written));
         let data = self.coherence.bytes_to_store(rq, &attr, offset, data);
-        let padding = len - data.len() as u32;
         let offset = if append.is_some() { attr.size } else { offset };
         check_size(offset, u64::from(len))?;
         // A partition drops capabilities when it appends. Stores into a mapping keep them, as on a local disk.
@@ -236,11 +232,13 @@ impl Vfs {
         // Linux follows the last part of a cached write with an fsync.
         let sync = self.settings.sync || (flags & (libc::O_SYNC | libc::O_DSYNC) != 0 && part == AppendPart::Whole);
         let cx = self.request_context(rq, &attr, append.is_some(), sync);
-        let at_once = if part == AppendPart::Whole { self.data.try_write(ino, offset, &data, cx) } else { None };
+        let is_plain = part == AppendPart::Whole && !rq.is_mapped();
+        let at_once = if is_plain { self.data.try_write(ino, offset, &data, cx) } else { None };
         let taken = match (at_once, append) {
             (Some(done), _) => done.map(|()| len)?,
             (None, Some(op)) => self.append(rq, ino, (data, part), cx, (offset, op)).await.map(|()| len)?,
-            (None, None) => self.data.write(ino, offset, data, cx).await.map(|n| n as u32 + padding)?, // at most `len`
+            (None, None) if rq.is_mapped() => self.write_pages(ino, offset, data, cx).await?.unwrap_or(len),
+            (None, None) => self.data.write(ino, offset, data, cx).await? as u32, // at most `len`
         };
         rq.landed();
         // The file needs an upload, so its create can be replicated meanwhile. A smaller file is complete too soon for
@@ -255,6 +253,20 @@ impl Vfs {
             self.after_mapped_write(ino).await;
         }
         Ok(taken)
+    }
+
+    /// Writes the changed parts of a mapping's pages. Returns how far it came if it failed in the middle of one.
+    async fn write_pages(&self, ino: Ino, offset: u64, pages: Bytes, cx: WriteContext) -> FsResult<Option<u32>> {
+        for (at, part) in self.coherence.changed_parts(ino, offset, pages) {
+            let taken = match self.data.try_write(ino, at, &part, cx) {
+                Some(done) => done.map(|()| part.len())?,
+                None => self.data.write(ino, at, part.clone(), cx).await?,
+            };
+            if taken < part.len() {
+                return Ok(Some((at - offset) as u32 + taken as u32));
+            }
+        }
+        Ok(None)
     }
 
     /// An append that has to wait, for room or for its offset. `at`: where the file ended a moment ago.
@@ -318,7 +330,9 @@ impl Vfs {
     pub(super) fn write_context(&self, shown: &Attr) -> WriteContext {
         let committed = self.cache.inodes.newest(shown.ino).filter(|attr| attr.change == shown.change);
         let fingerprint = committed.as_ref().map(Fingerprint::of).unwrap_or_default();
-        WriteContext { trunc_seq: shown.trunc_seq, change: shown.change, fingerprint, ..WriteContext::default() }
+        let (Attr { trunc_seq, change, .. }, clock_uncertainty_ns) =
+            (*shown, self.meta.clock_uncertainty_ns(shown.ino));
+        WriteContext { trunc_seq, change, fingerprint, clock_uncertainty_ns, ..WriteContext::default() }
     }
 
     /// The same for a write that is one whole request.
@@ -342,30 +356,30 @@ impl Vfs {
         self.data.uncommitted_close_age().max(self.meta.pending_commit_age())
     }
 
-    /// Whether this mount answers the commit of a file's bytes by itself. That is worth a moment: another mount that
-    /// asks for the file from then on gets it with its bytes.
+    /// Whether this mount acknowledges the commit of a file's bytes locally. That is worth a moment: another mount that
+    /// requests the file from then on gets it with its bytes.
     async fn takes_over(&self, ino: Ino) -> bool {
         let goes_inline = |dirty: DirtyAttr| dirty.bytes <= INLINE_COMMIT_BYTES_MAX as u64;
-        self.data.dirty_attr(ino).is_some_and(goes_inline) && self.meta.answers(ino).await
+        self.data.dirty_attr(ino).is_some_and(goes_inline) && self.meta.would_write_behind(ino).await
     }
 
     /// To be awaited before a name is removed, replaced or added, where no close(2) has waited: a power cut must not
     /// take the copy when the original is gone, and a name that stands for a finished file has to lead to one.
-    /// `except`: a file that is removed or cut. An error is told once.
+    /// `except`: a file that is removed or truncated. An error is reported once.
     pub(super) async fn before_removal(&self, rq: &Request, except: impl FnOnce() -> Option<Ino>) -> FsResult<()> {
         if !self.settings.quick_close {
             return Ok(());
         }
         let done = self.data.before_removal(except()).await;
-        // A program that was interrupted may be gone. Then the next one that removes something has to hear of it.
+        // A program that was interrupted may be gone. Then the next one that removes something has to get the error.
         if done.is_err() && !rq.interrupt.raised() {
             self.data.told();
         }
         done
     }
 
-    /// The same before a file gets this size, if that may cut something. A removal leaves behind what this mount has
-    /// answered by itself, copies of small files among it. A truncation has to wait for that here.
+    /// Like `before_removal`, before a file gets this size, if that may cut something. A removal is ordered after this
+    /// mount's write-behind operations, copies of small files among them. A truncation has to wait for them here.
     pub(super) async fn before_cut(&self, rq: &Request, ino: Ino, size: u64) -> FsResult<()> {
         if !self.settings.quick_close {
             return Ok(());
@@ -381,7 +395,7 @@ impl Vfs {
 
     /// fsync(2), fdatasync(2): commits. Does not wait for the bytes of other files, which may take long.
     pub async fn fsync(&self, _rq: &Request, ino: Ino) -> FsResult<()> {
-        self.gate().await?;
+        self.check_lease().await?;
         self.data.write_ended(ino, None); // the kernel has the inode's lock
         self.data.fsync(ino).await?;
         self.meta.settle(Some(ino), Settle::Sync).await

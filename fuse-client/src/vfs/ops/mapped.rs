@@ -9,7 +9,7 @@
 //! as with hard links or after a restart.
 
 use super::{Vfs, cache::KnownName, handle::OpenTable, ns};
-use fusefs_types::{FileKind, FsError, FsResult, Ino, Name, hooks::planted};
+use fusefs_types::{FileKind, FsError, FsResult, Ino, Name, hooks::injected};
 use parking_lot::Mutex;
 use std::{collections::HashMap, time::Duration};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -22,8 +22,6 @@ const BATCH_WAIT_MAX: Duration = Duration::from_secs(1);
 const SERIES_GAP: Duration = Duration::from_millis(50);
 /// of which only so many wait: when the kernel drops pages, it writes each as a batch of its own.
 const SERIES_WAITS: u32 = 4;
-/// Directories above a file that are followed. Outdated entries may form a cycle.
-const DEPTH_MAX: usize = 256;
 
 #[derive(Default)]
 struct MappedFile {
@@ -83,7 +81,7 @@ impl Vfs {
     /// Pages of a mapping were written. Reports no error: the data is kept.
     pub(super) async fn after_mapped_write(&self, ino: Ino) {
         if !self.open.may_be_only_mapped(ino)
-            || planted("late-mappings")
+            || injected("late-mappings")
             || !self.mapped.leads_batch(ino, self.cache.now())
         {
             return;
@@ -93,7 +91,7 @@ impl Vfs {
             loop {
                 let writes = self.mapped.writes(ino);
                 sleep_until(Instant::now() + BATCH_GAP).await;
-                self.coherence.writes.landed(ino, 0..u64::MAX).await;
+                self.coherence.await_all_writes(ino).await;
                 let is_over = || self.mapped.writes(ino) == writes;
                 if is_over() && (self.data.flush(ino).await.is_err() || is_over()) {
                     return;
@@ -108,7 +106,7 @@ impl Vfs {
         if self.mapped.writes(ino).is_none() {
             return Ok(());
         }
-        self.coherence.writes.landed(ino, 0..u64::MAX).await;
+        self.coherence.await_all_writes(ino).await;
         match self.data.flush(ino).await {
             Err(FsError::NotFound) => Ok(()), // the file is gone, and its bytes with it
             flushed => flushed,
@@ -134,11 +132,8 @@ impl Vfs {
 
     /// Whether a path of a file leads through this name. None: that is not known. Up to 2 RPCs for a directory.
     async fn moves_with(&self, file: Ino, dir: Ino, name: &Name) -> Option<bool> {
-        let (given, is_it) =
-            (self.coherence.given_name(file), |entry: &(Ino, Name)| (entry.0, &entry.1) == (dir, name));
-        let path: Vec<(Ino, Name)> = self.coherence.names.with(|names, _| {
-            std::iter::successors(given.clone(), |entry| names.directories.of(entry.0)).take(DEPTH_MAX).collect()
-        });
+        let (path, is_it) =
+            (self.coherence.given_names(file), |entry: &(Ino, Name)| (entry.0, &entry.1) == (dir, name));
         match self.cache.known_name(dir, name, self.cache.now()) {
             _ if path.iter().any(is_it) => return Some(true),
             Some(KnownName::Is(ino, kind, _)) if kind != FileKind::Directory => return Some(ino == file),
@@ -146,7 +141,7 @@ impl Vfs {
         };
         let is_elsewhere = match self.cache.attr(file).await.ok()?.0.nlink {
             0 => true,
-            1 => path.last()?.0 == self.settings.root && self.cache.leads_to(&given?, file).await.ok()?,
+            1 => path.last()?.0 == self.settings.root && self.cache.leads_to(path.first()?, file).await.ok()?,
             _ => false,
         };
         is_elsewhere.then_some(false)

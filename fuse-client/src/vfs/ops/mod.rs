@@ -18,6 +18,6 @@ pub use space::{KEEP_SIZE, PUNCH_HOLE, SEEK_DATA, SEEK_HOLE, ZERO_RANGE};
 pub(super) use {dirs::Listings, lost_data::RefusedMoves, mapped::MappedFiles};
 
 use super::{
-    Change, DirItem, EntryAnswer, FsStat, Lookup, OpenAnswer, Request, Vfs, cache, check_size, coherence, handle,
+    Change, DirItem, EntryReply, FsStat, Lookup, OpenReply, Request, Vfs, cache, check_size, coherence, handle,
     kernel_cache, ns, unexpected,
 };

@@ -31,21 +31,22 @@ impl Vfs {
 
     /// Fails if the session is known to have ended, and does not wait for a lease.
     pub(super) fn check_session(&self) -> FsResult<()> {
-        self.gate().now_or_never().unwrap_or(Ok(()))
+        self.check_lease().now_or_never().unwrap_or(Ok(()))
     }
 
-    /// [`Vfs::gate`], then [`Vfs::attr`]. For the root, after a while, the last known attributes, valid for no time.
+    /// [`Vfs::check_lease`], then [`Vfs::attr`]. For the root, after a while, the last known attributes, valid for no
+    /// time.
     pub(super) async fn attr_or_last_known(&self, ino: Ino) -> FsResult<(Attr, u64)> {
         let current = async {
-            self.gate().await?;
+            self.check_lease().await?;
             self.cache.attr(ino).await
         };
         let known = if ino == self.settings.root { self.cache.inodes.newest(ino) } else { None };
         let Some(known) = known else { return current.await };
         let is_again = self.cache.now() < self.root_silent_until.load(Ordering::Relaxed);
         let patience = Deadline::after(Some(if is_again { ROOT_PATIENCE_AGAIN } else { ROOT_PATIENCE }));
-        if let Some(answer) = patience.wait(current).await {
-            return answer;
+        if let Some(reply) = patience.wait(current).await {
+            return reply;
         }
         if !is_again {
             self.root_silent_until.store(self.cache.now().saturating_add(ns(ROOT_PATIENCE)), Ordering::Relaxed);
@@ -53,8 +54,8 @@ impl Vfs {
         Ok((overlay(self.cache.inodes.newest(ino).unwrap_or(known), self.cache.untold(ino)), 0))
     }
 
-    /// [`Vfs::gate`], but the root does not wait for a lease.
-    pub(super) async fn gate_below_root(&self, ino: Ino) -> FsResult<()> {
-        if ino == self.settings.root { self.check_session() } else { self.gate().await }
+    /// [`Vfs::check_lease`], but the root does not wait for a lease.
+    pub(super) async fn check_lease_below_root(&self, ino: Ino) -> FsResult<()> {
+        if ino == self.settings.root { self.check_session() } else { self.check_lease().await }
     }
 }

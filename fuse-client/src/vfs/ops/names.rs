@@ -3,7 +3,7 @@
 
 use super::files::{Opening, rights};
 use super::{
-    EntryAnswer, Lookup, OpenAnswer, Request, Vfs,
+    EntryReply, Lookup, OpenReply, Request, Vfs,
     cache::{KnownName, is_set_id},
     handle::Handle,
     kernel_cache::ReplyKind,
@@ -16,7 +16,6 @@ use fusefs_types::{
     ops::{Create, Link, NewNode, Read, ReadReply, Rename, RenameMode, Tmpfile, Unlink, Write, WriteReply},
     users::MountUsers,
 };
-use std::time::Duration;
 
 /// Flags of renameat2(2), as Linux sends them.
 const RENAME_NOREPLACE: u32 = 1;
@@ -28,7 +27,7 @@ const CREATES_MAX: usize = 8;
 
 /// The outcome of one attempt to create a file.
 enum Creation {
-    Made(EntryAnswer, OpenAnswer),
+    Made(EntryReply, OpenReply),
     /// Another mount was faster.
     Found(Attr),
 }
@@ -46,36 +45,27 @@ impl Vfs {
         name: Bytes,
         mode: u16,
         flags: i32,
-    ) -> FsResult<(EntryAnswer, OpenAnswer)> {
-        self.gate_change().await?;
+    ) -> FsResult<(EntryReply, OpenReply)> {
+        self.check_lease_for_change().await?;
         self.access.permit_names(rq, parent).await?;
         let name = Name::new(name)?;
-        let is_first_try = self.coherence.end_retry(rq).is_none();
         for _ in 0..CREATES_MAX {
             let found = match self.create_once(rq, parent, &name, mode, flags).await? {
                 Creation::Made(entry, opened) => return Ok((entry, opened)),
-                Creation::Found(attr)
-                    if self.needs_no_kernel_check(rq, &attr, flags)
-                        && self.coherence.claim_name(&attr, (parent, &name)) =>
-                {
-                    attr
-                }
+                Creation::Found(attr) if self.needs_no_kernel_check(rq, &attr, flags) => attr,
                 Creation::Found(_) => break,
             };
-            self.coherence.set_name(found.ino, Some((parent, name.clone())));
             match self.open(rq, found.ino, flags).await {
                 Ok(opened) => {
                     // With no validity: the kernel asks for name and attributes before it uses them again.
                     let attr = self.cache.inodes.newest(found.ino).unwrap_or(found);
                     return Ok((self.entry(&attr, 0, Some((parent, &name))), opened));
                 }
-                Err(FsError::Stale) => drop(self.coherence.end_retry(rq)),
+                Err(FsError::Stale) => {}
                 Err(e) => return Err(e),
             }
         }
-        if is_first_try {
-            self.coherence.begin_retry(rq, flags);
-        }
+        self.coherence.contend((parent, name));
         Err(FsError::Stale)
     }
 
@@ -115,14 +105,8 @@ impl Vfs {
     }
 
     /// open(O_TMPFILE): a file without a name. 1 RPC, and 1 in the background for the last close if it still has none.
-    pub async fn tmpfile(
-        &self,
-        rq: &Request,
-        parent: Ino,
-        mode: u16,
-        flags: i32,
-    ) -> FsResult<(EntryAnswer, OpenAnswer)> {
-        self.gate_change().await?;
+    pub async fn tmpfile(&self, rq: &Request, parent: Ino, mode: u16, flags: i32) -> FsResult<(EntryReply, OpenReply)> {
+        self.check_lease_for_change().await?;
         self.access.permit_names(rq, parent).await?;
         self.quotas.take(rq, parent, 0, 1).await?;
         let creating = self.open.creating();
@@ -130,15 +114,14 @@ impl Vfs {
         let write = Tmpfile { parent, mode: mode & 0o7777, masked: rq.masked, uid, gid };
         let (attr, opening) = match self.mutate(rq, Write::Tmpfile(write)).await {
             Ok(WriteReply::Created { attr, .. }) => {
-                // The partition knows that this mount holds the file, and waits to hear of the last close.
+                // The partition knows that this mount has the file open, and waits for the report of the last close.
                 let opening = self.opening(rq, attr.ino);
                 self.open.awaited(attr.ino);
                 (attr, opening)
             }
             other => {
                 self.open.disown(rq.unique);
-                let e = other.err().unwrap_or_else(|| unexpected("tmpfile"));
-                return Err(if e == FsError::NotFound { self.coherence.directory_gone(rq, parent) } else { e });
+                return Err(other.err().unwrap_or_else(|| unexpected("tmpfile")));
             }
         };
         drop(creating);
@@ -150,15 +133,15 @@ impl Vfs {
     }
 
     /// Makes the handle of an opened file; `counted` = the table knows of an open under way.
-    pub(super) fn opened(&self, rq: &Request, attr: &Attr, flags: i32, keep_cache: bool, counted: bool) -> OpenAnswer {
+    pub(super) fn opened(&self, rq: &Request, attr: &Attr, flags: i32, keep_cache: bool, counted: bool) -> OpenReply {
         let (flags, policy) = (Handle::flags_for(flags, is_set_id(attr)), self.coherence.direct_policy(attr.ino));
         let fh = self.open.opened_with(attr.ino, flags, rq.unique, counted, policy);
-        OpenAnswer { fh, keep_cache, direct_io: Handle::unpack(fh).is_some_and(Handle::is_direct) }
+        OpenReply { fh, keep_cache, direct_io: Handle::unpack(fh).is_some_and(Handle::is_direct) }
     }
 
     /// mknod(2) of any type. 1 RPC.
-    pub async fn mknod(&self, rq: &Request, parent: Ino, name: Bytes, mode: u32, rdev: u32) -> FsResult<EntryAnswer> {
-        self.gate_change().await?;
+    pub async fn mknod(&self, rq: &Request, parent: Ino, name: Bytes, mode: u32, rdev: u32) -> FsResult<EntryReply> {
+        self.check_lease_for_change().await?;
         self.access.permit_names(rq, parent).await?;
         let node = match FileKind::from_mode(mode).ok_or(FsError::Invalid)? {
             FileKind::Regular => NewNode::File,
@@ -172,13 +155,12 @@ impl Vfs {
 
     /// mkdir(2). 1 RPC (a transaction behind it when the directory spills). The new directory's names are all known:
     /// there are none.
-    pub async fn mkdir(&self, rq: &Request, parent: Ino, name: Bytes, mode: u16) -> FsResult<EntryAnswer> {
-        self.gate_change().await?;
+    pub async fn mkdir(&self, rq: &Request, parent: Ino, name: Bytes, mode: u16) -> FsResult<EntryReply> {
+        self.check_lease_for_change().await?;
         self.access.permit_names(rq, parent).await?;
         let name = Name::new(name)?;
         let (attr, sent, _) = self.make(rq, parent, &name, NewNode::Directory, mode, true).await?;
-        self.coherence.names.with(|names, now| names.give(&attr, (parent, &name), now));
-        let entry = self.entry(&attr, sent, None);
+        let entry = self.entry(&attr, sent, Some((parent, &name)));
         // If an earlier process has made the directory, other clients may have made names in it since.
         if !rq.resent {
             self.cache.names.set_complete(
@@ -192,8 +174,8 @@ impl Vfs {
     }
 
     /// symlink(2). 1 RPC.
-    pub async fn symlink(&self, rq: &Request, parent: Ino, name: Bytes, target: Bytes) -> FsResult<EntryAnswer> {
-        self.gate_change().await?;
+    pub async fn symlink(&self, rq: &Request, parent: Ino, name: Bytes, target: Bytes) -> FsResult<EntryReply> {
+        self.check_lease_for_change().await?;
         self.access.permit_names(rq, parent).await?;
         if target.is_empty() {
             return Err(FsError::NotFound);
@@ -201,13 +183,14 @@ impl Vfs {
         if target.len() > fusefs_types::limits::SYMLINK_MAX {
             return Err(FsError::NameTooLong);
         }
-        let (attr, sent, _) = self.make(rq, parent, &Name::new(name)?, NewNode::Symlink(target), 0o777, true).await?;
-        Ok(self.entry(&attr, sent, None))
+        let name = Name::new(name)?;
+        let (attr, sent, _) = self.make(rq, parent, &name, NewNode::Symlink(target), 0o777, true).await?;
+        Ok(self.entry(&attr, sent, Some((parent, &name))))
     }
 
     /// readlink(2). 1 RPC; the kernel caches the target.
     pub async fn readlink(&self, _rq: &Request, ino: Ino) -> FsResult<Bytes> {
-        self.gate().await?;
+        self.check_lease().await?;
         match self.meta.read(Read::ReadLink { ino }).await.map_err(|e| self.by_number(ino, e))? {
             ReadReply::Target(target) => {
                 self.cache.was_read(ino, 0);
@@ -217,7 +200,7 @@ impl Vfs {
         }
     }
 
-    /// The new inode (or the existing one: true), and when the question was sent.
+    /// The new inode (or the existing one: true), and when the request was sent.
     async fn make(
         &self,
         rq: &Request,
@@ -270,22 +253,21 @@ impl Vfs {
                     self.cache.names.drop_name(parent, name);
                 }
                 mutation.failed(e);
-                Err(if e == FsError::NotFound { self.coherence.directory_gone(rq, parent) } else { e })
+                Err(e)
             }
         }
     }
 
-    /// link(2). 1 RPC, after 1 that checks the source's name.
-    pub async fn link(&self, rq: &Request, ino: Ino, parent: Ino, name: Bytes) -> FsResult<EntryAnswer> {
-        self.gate_change().await?;
+    /// link(2). 1 RPC.
+    pub async fn link(&self, rq: &Request, ino: Ino, parent: Ino, name: Bytes) -> FsResult<EntryReply> {
+        self.check_lease_for_change().await?;
         self.access.permit_names(rq, parent).await?;
         let name = Name::new(name)?;
         self.before_removal(rq, || None).await?;
         self.report_lost_data(rq, &super::lost_data::MoveSource::Link(ino), vec![ino])?;
         self.commit_mapped(ino).await?;
-        self.coherence.check_link(rq, ino, (parent, name.clone())).await?;
-        // A file without a name lives as long as a session holds it: the cluster must not hear of its last close before
-        // the link is made.
+        // A file without a name lives as long as a session has it open: the cluster must not learn of its last close
+        // before the link is made.
         let _held = self.opening(rq, ino);
         let mutation = self.cache.names.begin(parent, rq.resent);
         let sent = self.sent(rq);
@@ -300,22 +282,22 @@ impl Vfs {
                 );
                 self.cache.learn_attr(&dir, sent);
                 self.coherence.before_reply(&self.cache.learn_attr(&attr, sent), ReplyKind::Change).await;
-                if self.coherence.has_links(&attr) {
-                    return Ok(EntryAnswer { entry_ttl: Duration::ZERO, ..self.entry(&attr, sent, None) });
-                }
                 Ok(self.entry(&attr, sent, Some((parent, &name))))
             }
             Ok(_) => Err(unexpected("link")),
             Err(e) => {
                 self.cache.names.drop_name_if(parent, &name, e == FsError::Exists);
                 mutation.failed(e);
-                if e == FsError::NotFound {
-                    self.coherence.check_name_of(rq, ino, false).await?;
-                    return Err(self.coherence.source_or_directory_gone(rq, parent).await);
-                }
-                Err(e)
+                Err(if e == FsError::NotFound && self.was_replaced(ino).await { FsError::Stale } else { e })
             }
         }
+    }
+
+    /// Whether the source of a failed link has lost its last name since its lookup, which Linux then repeats. 1 RPC.
+    async fn was_replaced(&self, ino: Ino) -> bool {
+        self.cache.expire(ino);
+        let links = self.cache.attr(ino).await.map(|(attr, _)| attr.nlink);
+        matches!(links, Ok(0) | Err(FsError::NotFound)) && self.coherence.lost(ino)
     }
 
     /// unlink(2). 1 RPC. Open handles keep working: the inode becomes an orphan that this mount holds.
@@ -329,7 +311,7 @@ impl Vfs {
     }
 
     async fn remove(&self, rq: &Request, parent: Ino, name: Bytes, directory: bool) -> FsResult<()> {
-        self.gate_change().await?;
+        self.check_lease_for_change().await?;
         self.permit_removal(rq, parent, &name).await?;
         let name = Name::new(name)?;
         if !directory {
@@ -341,22 +323,16 @@ impl Vfs {
         }
         let mutation = self.cache.names.begin(parent, rq.resent);
         let sent = self.sent(rq);
-        let _removing = self.coherence.removing(parent, &name);
+        let _changing = self.coherence.changing((parent, name.clone()));
         match self.mutate(rq, Write::Unlink(Unlink { parent, name: name.clone(), directory })).await {
             Ok(WriteReply::Unlinked { ino, parent: dir, .. }) => {
-                mutation.done(
-                    Some(&dir),
-                    &[(&name, None)],
-                    self.cache.negative_until(sent),
-                    self.cache.attr_until(sent),
-                );
+                mutation.done(Some(&dir), &[(&name, None)], self.cache.entry_until(sent), self.cache.attr_until(sent));
                 self.cache.expire(ino);
                 self.quotas.removed();
                 if directory {
                     self.ghosts.leave_ghost(ino);
-                    self.coherence.names.with(|names, _| names.directories.distrust(ino));
                 }
-                self.coherence.names.with(|names, _| names.files.replace(ino, (parent, &name), None));
+                self.coherence.removed(&(parent, name.clone()));
                 self.cache.learn_attr(&dir, sent);
                 Ok(())
             }
@@ -365,7 +341,7 @@ impl Vfs {
                 self.cache.names.drop_name_if(parent, &name, e == FsError::NotFound);
                 mutation.failed(e);
                 match meant(&name, e) {
-                    Some(removed) => self.recall(rq, removed, None).await,
+                    Some(removed) => self.untrash(rq, removed, None).await,
                     None => Err(e),
                 }
             }
@@ -408,7 +384,6 @@ impl Vfs {
 
     /// Commits the data that a rename publishes. `swapped`: the target of an exchange.
     async fn prepare_rename(&self, rq: &Request, source: (Ino, &Name), swapped: Option<(Ino, &Name)>) -> FsResult<()> {
-        self.coherence.names.with(|names, now| names.begin_rename(rq.pid, now));
         self.before_removal(rq, || None).await?;
         for moved in [Some(source), swapped] {
             let Some((dir, name)) = moved else { break };
@@ -420,7 +395,7 @@ impl Vfs {
 
     /// renameat2(2). 1 RPC.
     pub async fn rename(&self, rq: &Request, from: (Ino, Bytes), to: (Ino, Bytes), mode: RenameMode) -> FsResult<()> {
-        self.gate_change().await?;
+        self.check_lease_for_change().await?;
         // If the source is gone, an earlier client process may have moved it. Then it is the target, and not replaced.
         if self.permit_removal(rq, from.0, &from.1).await? || !rq.resent {
             self.permit_removal(rq, to.0, &to.1).await?;
@@ -442,7 +417,8 @@ impl Vfs {
             new_name: new.clone(),
             mode,
         });
-        let _removing = self.coherence.removing(old_dir, &old);
+        let changes =
+            (self.coherence.changing((old_dir, old.clone())), self.coherence.changing((new_dir, new.clone())));
         let reply = self.mutate(rq, write).await;
         let (ino, other, whiteout) = match reply {
             Ok(WriteReply::Renamed { ino, replaced }) => (ino, replaced, None),
@@ -455,9 +431,8 @@ impl Vfs {
                 self.cache.names.drop_name_if(new_dir, &new, matches!(e, FsError::Exists | FsError::NotEmpty));
                 return match (meant(&old, e), mode) {
                     (Some(removed), RenameMode::Replace | RenameMode::NoReplace) => {
-                        self.recall(rq, removed, Some((new_dir, &new))).await
+                        self.untrash(rq, removed, Some((new_dir, &new))).await
                     }
-                    _ if e == FsError::NotFound => Err(self.coherence.source_or_directory_gone(rq, new_dir).await),
                     _ => Err(e),
                 };
             }
@@ -466,7 +441,7 @@ impl Vfs {
             self.cache.expire(stale);
         }
         let exchange = mode == RenameMode::Exchange;
-        self.coherence.renamed(rq, (ino, other), (old_dir, old.clone()), (new_dir, new.clone()), exchange).await;
+        self.coherence.renamed(changes.0, changes.1, exchange).await;
         other.filter(|_| !exchange).into_iter().for_each(|replaced| self.note_replaced(replaced));
         let left_behind = whiteout.map(|ino| (ino, FileKind::CharDevice));
         let Some((kind, left_behind)) = names_now(known, other, exchange, left_behind) else {

@@ -46,9 +46,7 @@ impl Vfs {
         let strip = SetAttr { ino: attr.ino, kill_priv: true, ..SetAttr::default() };
         let attr = self.lower_privileges(Write::SetAttr(strip)).await?;
         // The kernel would start the program with these bits as long as it trusts the attributes that it has.
-        if let Some(kernel) = self.coherence.channel.get().await {
-            kernel.inval_attr(attr.ino).await;
-        }
+        self.coherence.invalidate_attr(attr.ino).await;
         Ok(attr)
     }
 

@@ -38,7 +38,7 @@ impl Vfs {
     /// All but PUNCH_HOLE reserve the range: it counts for every limit from then on, and no write to it is refused for
     /// one. That touches no byte, not even those that another client writes at the same time.
     pub async fn fallocate(&self, rq: &Request, ino: Ino, fh: u64, offset: u64, len: u64, mode: i32) -> FsResult<()> {
-        self.gate_change().await?;
+        self.check_lease_for_change().await?;
         Handle::unpack(fh).filter(|h| h.writes()).ok_or(FsError::BadHandle)?;
         if len == 0 {
             return Err(FsError::Invalid);
@@ -95,7 +95,6 @@ impl Vfs {
                     (left.offset, left.len) = (left.offset + len, left.len - len);
                 }
                 Ok(_) => return Err(unexpected("reserve")),
-                Err(FsError::Invalid | FsError::NotSupported | FsError::UpgradeNeeded) => break,
                 Err(e) => return Err(e),
             }
         }
@@ -104,7 +103,7 @@ impl Vfs {
 
     /// lseek(2) with SEEK_DATA or SEEK_HOLE. Commits dirty bytes first, then 1 RPC per `EXTENTS_REPLY_MAX` extents.
     pub async fn lseek(&self, _rq: &Request, ino: Ino, offset: u64, whence: i32) -> FsResult<u64> {
-        self.gate().await?;
+        self.check_lease().await?;
         if whence != SEEK_DATA && whence != SEEK_HOLE {
             return Err(FsError::Invalid);
         }
@@ -146,7 +145,7 @@ impl Vfs {
     }
 
     async fn copy_range(&self, rq: &Request, from: (Ino, u64), to: (Ino, u64, u64), len: u64) -> FsResult<u32> {
-        self.gate_change().await?;
+        self.check_lease_for_change().await?;
         let (ino, fh, offset) = to;
         Handle::unpack(fh).filter(|h| !h.appends()).ok_or(FsError::BadHandle)?;
         let len = len.min(COPY_MAX);
@@ -172,14 +171,9 @@ impl Vfs {
                     }
                 }
                 Err(_) if done > 0 => break,
-                // Another partition has the source, some metanode is too old, or there is room for a part at most.
+                // Another partition has the source, it is imported, or there is room for a part at most.
                 Err(
-                    FsError::CrossDevice
-                    | FsError::Invalid
-                    | FsError::NotSupported
-                    | FsError::UpgradeNeeded
-                    | FsError::NoSpace
-                    | FsError::Quota,
+                    FsError::CrossDevice | FsError::Invalid | FsError::NotSupported | FsError::NoSpace | FsError::Quota,
                 ) => {
                     done = self.move_bytes(rq, from, (ino, offset), len.min(MOVED_MAX)).await?;
                     break;
@@ -216,7 +210,7 @@ impl Vfs {
         let mut done = 0u64;
         while done < len {
             let want = (len - done).min(MOVE_STEP);
-            let bytes: Bytes = self.data.read(from.0, from.1 + done, want as usize).await?;
+            let bytes: Bytes = self.data.read_placed(from.0, from.1 + done, want as usize, false).await?.join();
             if bytes.is_empty() {
                 break;
             }

@@ -1,11 +1,11 @@
 //! Removed names that the volume still keeps (`docs/design/metadata.md`). Each has a hidden name in every directory,
 //! which no listing shows: rename(2) from there gives it back, unlink(2) and rmdir(2) give it up.
 
-use super::{EntryAnswer, Lookup, Request, Vfs, unexpected};
+use super::{EntryReply, Lookup, Request, Vfs, unexpected};
 use bytes::Bytes;
 use fusefs_types::{
     FsError, FsResult, Ino, Name, limits,
-    ops::{Read, ReadReply, Recall, Write, WriteReply},
+    ops::{Read, ReadReply, Untrash, Write, WriteReply},
     trash::{self, RemovedId, RemovedName},
 };
 use std::time::Duration;
@@ -37,8 +37,8 @@ fn user_of(_thread: u32) -> Option<u32> {
 }
 
 impl Vfs {
-    /// Whose files a caller may see in the trash, and have back. Where mounts can be mapped to other users, the kernel
-    /// names only callers that make files. The thread of another one waits for its answer, and /proc has its user.
+    /// Whose files a caller may see in the trash, and restore. Where mounts can be mapped to other users, the kernel
+    /// names only callers that make files. The thread of another one waits for its reply, and /proc has its user.
     /// NotPermitted: not even that is known here.
     fn asker(&self, rq: &Request) -> FsResult<u32> {
         if rq.uid != u32::MAX {
@@ -68,18 +68,18 @@ impl Vfs {
         let absent = Ok(Lookup::Absent(Duration::ZERO));
         match self.list_trash(rq, id, 1).await {
             Ok((names, _)) if names.first().is_some_and(|name| name.id == id) => {}
-            // A metanode of an earlier version, a mount of a part of the volume, or a number that no inode ever had.
+            // A mount of a part of the volume, or a number that no inode ever had.
             Ok(_) => return absent,
-            Err(FsError::UpgradeNeeded | FsError::AccessDenied | FsError::NotPermitted | FsError::Stale) => {
+            Err(FsError::AccessDenied | FsError::NotPermitted | FsError::Stale) => {
                 return absent;
             }
             Err(e) => return Err(e),
         }
         match self.cache.attr(id.ino).await {
             Ok((attr, _)) => {
-                self.coherence.replied(&attr, None);
-                self.coherence.set_name(id.ino, None); // an open must not ask for the name that it had
-                Ok(Lookup::Found(EntryAnswer { attr, attr_ttl: Duration::ZERO, entry_ttl: Duration::ZERO }))
+                self.coherence.replied(&attr);
+                self.coherence.forget_name(id.ino);
+                Ok(Lookup::Found(EntryReply { attr, attr_ttl: Duration::ZERO, entry_ttl: Duration::ZERO }))
             }
             Err(FsError::NotFound) => absent,
             Err(e) => Err(e),
@@ -89,11 +89,7 @@ impl Vfs {
     /// The value of the extended attribute that lists removed names. `from`: the end of its name.
     pub(super) async fn trash_page(&self, rq: &Request, from: &[u8]) -> FsResult<Bytes> {
         let from = RemovedId::parse(from).ok_or(FsError::NoData)?;
-        let (mut names, next) =
-            self.list_trash(rq, from, limits::TRASH_NAMES_MAX as u32).await.map_err(|e| match e {
-                FsError::UpgradeNeeded => FsError::NotSupported,
-                other => other,
-            })?;
+        let (mut names, next) = self.list_trash(rq, from, limits::TRASH_NAMES_MAX as u32).await?;
         for name in &mut names {
             // As this mount shows inode numbers. If it has another root, that of the volume is not in it.
             name.parent = match name.parent {
@@ -106,7 +102,7 @@ impl Vfs {
     }
 
     /// The trash gives a removed name back as this one, or up. 1 RPC, and 1 more if the attributes are not known.
-    pub(super) async fn recall(&self, rq: &Request, id: RemovedId, to: Option<(Ino, &Name)>) -> FsResult<()> {
+    pub(super) async fn untrash(&self, rq: &Request, id: RemovedId, to: Option<(Ino, &Name)>) -> FsResult<()> {
         if let Some((dir, _)) = to
             && let Ok((removed, _)) = self.cache.attr(id.ino).await
             && removed.nlink == 0
@@ -118,14 +114,14 @@ impl Vfs {
         let mutation = to.map(|(dir, _)| self.cache.names.begin(dir, rq.resent));
         let sent = self.sent(rq);
         let new = to.map(|(dir, name)| (dir, name.clone()));
-        match self.mutate(rq, Write::Recall(Recall { id, uid, to: new.clone() })).await {
+        match self.mutate(rq, Write::Untrash(Untrash { id, uid, to: new.clone() })).await {
             Ok(WriteReply::Linked { attr, parent: dir }) => {
                 if let (Some(mutation), Some((_, name))) = (mutation, to) {
                     let names = [(name, Some((attr.ino, attr.kind)))];
                     mutation.done(Some(&dir), &names, self.cache.entry_until(sent), self.cache.attr_until(sent));
                 }
                 self.ghosts.forget_ghost(attr.ino);
-                self.coherence.set_name(attr.ino, new);
+                new.into_iter().for_each(|name| self.coherence.note_name(&attr, name, None));
                 self.cache.learn_attr(&dir, sent);
                 self.cache.learn_attr(&attr, sent);
                 Ok(())

@@ -38,9 +38,8 @@ impl Vfs {
     /// getxattr(2). 0 RPCs on an inode without attributes, else 1. The kernel asks for capabilities before each write:
     /// that there are none costs 1 RPC for each version of the file. One name stands for a list of removed names.
     pub async fn getxattr(&self, rq: &Request, ino: Ino, name: Bytes) -> FsResult<Bytes> {
-        let _open = self.coherence.expect_open(ino);
         if AclKind::of(&name).is_none() {
-            self.gate().await?;
+            self.check_lease().await?;
         }
         if let Some(from) = name.strip_prefix(TRASH_XATTR.as_bytes()) {
             self.access.permit(rq, ino, READ).await?;
@@ -79,7 +78,7 @@ impl Vfs {
 
     /// listxattr(2): names, each ended by NUL. 0 RPCs on an inode without any, else 1.
     pub async fn listxattr(&self, rq: &Request, ino: Ino) -> FsResult<Bytes> {
-        self.gate().await?;
+        self.check_lease().await?;
         let (attr, _) = self.cache.attr(ino).await.map_err(|e| self.by_number(ino, e))?;
         let lists = AclKind::Access.flag() | AclKind::Default.flag();
         if !attr.has_xattr && attr.flags & lists == 0 {
@@ -102,7 +101,7 @@ impl Vfs {
 
     /// setxattr(2). 1 RPC.
     pub async fn setxattr(&self, rq: &Request, ino: Ino, name: Bytes, value: Bytes, mode: XattrMode) -> FsResult<()> {
-        self.gate_change().await?;
+        self.check_lease_for_change().await?;
         check_name(&name)?;
         match AclKind::of(&name) {
             Some(_) => self.check_acls()?,
@@ -116,6 +115,7 @@ impl Vfs {
             return Err(FsError::NotPermitted);
         }
         self.access.permit_xattr(rq, ino, &name).await?;
+        self.quotas.take_xattr(rq, ino, &name, value.len()).await.map_err(|e| self.by_number(ino, e))?;
         if self.loses_capability(ino, &name) {
             // What is set now must not be removed for earlier bytes.
             self.data.fsync(ino).await?;
@@ -128,7 +128,7 @@ impl Vfs {
 
     /// removexattr(2). 1 RPC. Names without a class may be there from earlier versions.
     pub async fn removexattr(&self, rq: &Request, ino: Ino, name: Bytes) -> FsResult<()> {
-        self.gate_change().await?;
+        self.check_lease_for_change().await?;
         check_name(&name)?;
         if AclKind::of(&name).is_some() {
             self.check_acls()?;
@@ -136,7 +136,7 @@ impl Vfs {
         self.access.permit_xattr(rq, ino, &name).await?;
         match self.change_xattr(rq, Write::RemoveXattr(RemoveXattr { ino, name: name.clone() })).await {
             Err(FsError::NoData) => Err(absent(&name)),
-            other => other.map_err(|e| self.by_number(ino, e)),
+            other => other.inspect(|()| self.quotas.cut()).map_err(|e| self.by_number(ino, e)),
         }
     }
 

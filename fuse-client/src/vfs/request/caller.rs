@@ -1,7 +1,6 @@
 //! What /proc says about the thread behind a request. It says nothing of other PID namespaces, so these are hints.
 
 use super::Request;
-use crate::vfs::kernel_cache::NameChange;
 use std::path::Path;
 
 /// Whether a thread belongs to a process. None: one of them is not visible.
@@ -29,45 +28,21 @@ async fn system_call(rq: &Request) -> Option<libc::c_long> {
     None
 }
 
-/// Whether a system call makes a new name without opening it.
+/// Whether the thread of a request waits in a rename. None: its call is not known.
 #[cfg(target_os = "linux")]
-fn makes_name(call: libc::c_long) -> bool {
-    #[cfg(target_arch = "x86_64")]
-    if [libc::SYS_link, libc::SYS_mkdir, libc::SYS_mknod, libc::SYS_symlink].contains(&call) {
-        return true;
-    }
-    [libc::SYS_linkat, libc::SYS_mkdirat, libc::SYS_mknodat, libc::SYS_symlinkat].contains(&call)
-}
-
-/// The call of a thread that waits for a request, if it is known to change names.
-#[cfg(target_os = "linux")]
-pub(crate) async fn changes_names(rq: &Request) -> Option<NameChange> {
-    match system_call(rq).await? {
-        libc::SYS_renameat2 => Some(NameChange::Rename),
+pub(crate) async fn is_rename(rq: &Request) -> Option<bool> {
+    Some(match system_call(rq).await? {
+        libc::SYS_renameat2 => true,
         #[cfg(target_arch = "x86_64")]
-        libc::SYS_rename | libc::SYS_renameat => Some(NameChange::Rename),
+        libc::SYS_rename | libc::SYS_renameat => true,
         #[cfg(target_arch = "aarch64")]
-        38 => Some(NameChange::Rename), // renameat, which libc does not name for every target
-        libc::SYS_unlinkat => Some(NameChange::Other),
-        #[cfg(target_arch = "x86_64")]
-        libc::SYS_unlink => Some(NameChange::Other),
-        call => makes_name(call).then_some(NameChange::Other),
-    }
-}
-
-/// Whether Linux repeats this thread's call if any of its lookups gets ESTALE. None: the call is not known.
-#[cfg(target_os = "linux")]
-pub(crate) async fn retries_lookups(rq: &Request) -> Option<bool> {
-    system_call(rq).await.map(|call| !makes_name(call) && call != libc::SYS_bind)
+        38 => true, // renameat, which libc does not name for every target
+        _ => false,
+    })
 }
 
 /// Other systems have no /proc.
 #[cfg(not(target_os = "linux"))]
-pub(crate) async fn changes_names(_rq: &Request) -> Option<NameChange> {
+pub(crate) async fn is_rename(_rq: &Request) -> Option<bool> {
     None
-}
-
-#[cfg(not(target_os = "linux"))]
-pub(crate) async fn retries_lookups(_rq: &Request) -> Option<bool> {
-    Some(false)
 }

@@ -1,8 +1,8 @@
 //! Writes that the kernel has sent and whose bytes are not in their files yet. Reads wait for them.
 //!
 //! Linux copies a write into its pages, unlocks those that it had read before, and then sends the write. It may drop
-//! these pages before the answer, because it learns of another mtime or opens the file anew. Then the next reader makes
-//! it ask for them again. An answer from before the write would stay in the kernel: zeroes behind the old end of the
+//! these pages before the reply, because it learns of another mtime or opens the file anew. Then the next reader makes
+//! it request them again. A reply from before the write would stay in the kernel: zeroes behind the old end of the
 //! file, elsewhere the bytes of before. So a read waits for the writes that came before it and meet its range.
 //! Request numbers cannot reveal a write that the client has not seen yet: the kernel guarantees no order for them. A
 //! read can therefore still get the old bytes if the write is large, if the writer or the client is preempted at that
@@ -74,7 +74,7 @@ impl WritesUnderWay {
         let last = self.ranges.lock().last;
         let mut waited = false;
         loop {
-            let ended = self.ended.notified(); // hears of what ends from here on
+            let ended = self.ended.notified(); // is notified of what ends from here on
             if !self.ranges.lock().meets(ino, last, &range) {
                 return waited;
             }

@@ -227,7 +227,7 @@ fn the_model_gives_the_results_of_the_running_kernel() {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
     let version: Vec<u32> = release.split(['.', '-']).take(2).map(|number| number.trim().parse().unwrap()).collect();
     let (maps_direct, validity) = ((version[0], version[1]) >= (6, 6), Duration::from_secs(600));
-    let options = Options { maps_direct, hides_pids: false, expires_names: false, validity };
+    let options = Options { maps_direct, hides_pids: false, validity };
     let mut differences = Vec::new();
     for seed in seeds(40) {
         let steps = draw_steps(seed);

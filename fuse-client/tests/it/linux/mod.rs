@@ -4,10 +4,11 @@
 //! notification and RPC, and chooses the kernel's version and whether callers have PID 0. It does not preempt a thread
 //! between two steps that send no request, and reads one page at a time.
 //!
-//! `races` has the scenarios, and shows that each fails without its mend. `conformance` compares the model with the
-//! running kernel. `FUSEFS_SEED=n` runs one seed.
+//! `races` and `name_races` have the scenarios, each of which fails without its mend. `conformance` compares the model
+//! with the running kernel. `FUSEFS_SEED=n` runs one seed.
 
 mod conformance;
+mod name_races;
 mod names;
 mod pages;
 mod races;
@@ -52,14 +53,12 @@ struct Options {
     maps_direct: bool,
     /// All callers are in another PID namespace.
     hides_pids: bool,
-    /// The client has a process that can invalidate names.
-    expires_names: bool,
     validity: Duration,
 }
 
 impl Options {
     fn apply(self, settings: &mut VfsSettings) {
-        (settings.attr_validity, settings.entry_validity) = (self.validity, self.validity);
+        settings.attr_validity = self.validity;
     }
 }
 
@@ -111,7 +110,7 @@ impl Linux {
         client.vfs.set_kernel_caches(Arc::new(Notifier { linux: Arc::downgrade(self), death }));
     }
 
-    /// Kills the client and starts its successor, which gets the unanswered requests again. There is no journal.
+    /// Kills the client and starts its successor, which gets the outstanding requests again. There is no journal.
     fn restart(self: &Arc<Self>) {
         let (old, death) = self.process.lock().clone();
         death.cancel();
@@ -206,18 +205,6 @@ impl Notifier {
         });
         notification.await.unwrap();
     }
-
-    /// `fuse_reverse_inval_entry`
-    async fn invalidate_name(&self, dir: Ino, name: Name, detaches: bool) {
-        let Some((linux, inode)) = self.reach(dir).await else { return };
-        let _locked = inode.lock.write().await;
-        let (key, mut dentries) = ((dir, String::from_utf8_lossy(name.as_bytes()).into_owned()), linux.dentries.lock());
-        if detaches {
-            dentries.remove(&key);
-        } else if let Some(dentry) = dentries.get_mut(&key) {
-            dentry.until = 0;
-        }
-    }
 }
 
 #[async_trait]
@@ -237,13 +224,10 @@ impl KernelCaches for Notifier {
             linux.schedule().await;
         }
     }
-    async fn expire_name(&self, dir: Ino, name: Name) {
-        self.invalidate_name(dir, name, false).await;
-    }
-    fn expires_names(&self) -> bool {
-        self.linux.upgrade().is_some_and(|linux| linux.options.expires_names)
-    }
     async fn drop_name(&self, dir: Ino, name: Name) {
-        self.invalidate_name(dir, name, true).await;
+        // `fuse_reverse_inval_entry`
+        let Some((linux, inode)) = self.reach(dir).await else { return };
+        let _locked = inode.lock.write().await;
+        linux.dentries.lock().remove(&(dir, String::from_utf8_lossy(name.as_bytes()).into_owned()));
     }
 }

@@ -5,7 +5,7 @@ use super::{
     pages::{Descriptor, Inode, MODE, TIMES},
 };
 use bytes::Bytes;
-use fusefs_fuse_client::vfs::{EntryAnswer, Lookup};
+use fusefs_fuse_client::vfs::{EntryReply, Lookup};
 use fusefs_types::{FileKind, FsError, FsResult, Ino, ops::RenameMode};
 use std::{collections::HashMap, sync::Arc};
 
@@ -75,7 +75,7 @@ impl Linux {
     }
 
     /// `fuse_iget` and `d_splice_alias`
-    async fn add_dentry(&self, dir: &Inode, name: &str, entry: &EntryAnswer, asked: Option<&Versions>) -> Arc<Inode> {
+    async fn add_dentry(&self, dir: &Inode, name: &str, entry: &EntryReply, asked: Option<&Versions>) -> Arc<Inode> {
         let (ino, inode) = (entry.attr.ino, self.inode(entry.attr.ino, entry.attr.kind));
         let asked = asked.map(|versions| versions.get(&ino).copied().unwrap_or(0));
         self.apply(&inode, &entry.attr, entry.attr_ttl, asked).await;
@@ -86,7 +86,7 @@ impl Linux {
         inode
     }
 
-    async fn send_lookup(&self, thread: u32, dir: Ino, name: &str) -> FsResult<(EntryAnswer, Versions)> {
+    async fn send_lookup(&self, thread: u32, dir: Ino, name: &str) -> FsResult<(EntryReply, Versions)> {
         let asked = self.versions();
         match self.request(thread, |vfs, rq| async move { vfs.lookup(&rq, dir, bytes(name)).await }).await? {
             Lookup::Found(entry) => Ok((entry, asked)),

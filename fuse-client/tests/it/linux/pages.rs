@@ -2,7 +2,7 @@
 
 use super::Linux;
 use bytes::Bytes;
-use fusefs_fuse_client::vfs::{Change, OpenAnswer, VfsLock};
+use fusefs_fuse_client::vfs::{Change, OpenReply, VfsLock};
 use fusefs_types::{
     Attr, FileKind, FsResult, Ino, Time,
     lock::{LOCK_END, LockOp},
@@ -62,7 +62,7 @@ pub struct Descriptor {
     inode: Arc<Inode>,
     thread: u32,
     flags: i32,
-    opened: OpenAnswer,
+    opened: OpenReply,
 }
 
 impl Descriptor {
@@ -272,7 +272,7 @@ impl Linux {
     }
 
     /// `fuse_finish_open`
-    pub async fn opened(&self, thread: u32, inode: Arc<Inode>, flags: i32, opened: OpenAnswer) -> Descriptor {
+    pub async fn opened(&self, thread: u32, inode: Arc<Inode>, flags: i32, opened: OpenReply) -> Descriptor {
         if flags & libc::O_ACCMODE == libc::O_RDWR {
             inode.state.lock().writers.push(opened.fh);
         }

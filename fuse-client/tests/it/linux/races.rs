@@ -6,12 +6,7 @@ use crate::{
     rng::{Random, seeds},
 };
 use fusefs_fuse_client::vfs::Change;
-use fusefs_types::{
-    FsError, FsResult,
-    lock::LockOp,
-    ops::{RenameMode, SetTime},
-};
-use futures::future::join_all;
+use fusefs_types::{FsError, FsResult, lock::LockOp, ops::SetTime};
 use libc::{O_APPEND, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY};
 use std::{cell::Cell, process::Command, sync::Arc, time::Duration};
 
@@ -19,61 +14,53 @@ const SEEDS: u64 = 100;
 /// Longer than the validities.
 const EXPIRY_MS: usize = 1100;
 
-/// Each planted bug removes one mend, and this scenario must fail then.
+/// Each injected bug removes one fix, and this scenario must fail then.
 const MENDS: &[(&str, &str)] = &[
-    ("size-before-pages", "a_dirty_mapping_stores_no_padding_over_an_append"),
-    ("size-before-pages", "a_copy_beside_a_stat_reads_no_padding"),
-    ("forgets-padding", "a_growth_without_a_refresh_stores_no_padding"),
-    ("unordered-short-reads", "concurrent_reads_beyond_a_foreign_truncation_end_with_the_file"),
-    ("reads-pass-truncations", "a_follower_of_local_truncations_reads_no_zeroes"),
-    ("shared-logs-expire", "a_follower_of_two_lasting_appenders_reads_each_record_once"),
-    ("own-commits-look-foreign", "a_file_that_one_mount_writes_and_reads_stays_cached"),
-    ("opens-refresh-nothing", "a_copy_after_an_open_or_a_lock_is_current"),
-    ("locks-refresh-nothing", "a_copy_after_an_open_or_a_lock_is_current"),
-    ("handovers-keep-sizes", "a_lock_file_hands_over_sizes_and_names"),
-    ("handovers-keep-names", "a_lock_file_hands_over_sizes_and_names"),
-    ("keeps-restamped-pages", "a_change_that_keeps_size_and_mtime_is_seen"),
-    ("stores-padding", "a_mapping_does_not_extend_a_truncated_file"),
-    ("misplaced-appends", "an_append_after_a_truncation_is_not_cached_at_the_old_end"),
-    ("keeps-padding", "a_follower_of_local_appends_reads_no_padding"),
-    ("reads-pass-writes", "a_follower_of_local_appends_reads_no_padding"),
-    ("caches-shared-files", "a_reader_beside_a_local_writer_gets_the_foreign_size"),
-    ("cached-appends", "a_reader_beside_a_local_writer_gets_the_foreign_size"),
-    ("opens-by-number", "no_write_reaches_a_file_that_was_renamed_away"),
-    ("keeps-moved-files", "no_write_reaches_a_file_that_was_renamed_away"),
-    ("no-grace", "no_write_reaches_a_file_that_was_renamed_away"),
-    ("restarts-forget-names", "no_write_reaches_a_file_that_was_renamed_away"),
-    ("ignores-pauses", "no_write_reaches_such_a_file_after_a_pause"),
-    ("trusts-all-links", "no_write_reaches_a_file_by_a_removed_link"),
-    ("moved-files-look-linked", "only_one_mount_claims_a_job"),
-    ("keeps-misplaced-names", "a_rename_by_a_cached_name_shows_what_it_has_moved"),
-    ("retries-hold-nothing", "a_file_that_keeps_being_replaced_can_be_opened"),
-    ("keeps-moved-directories", "a_directory_that_was_moved_can_be_moved"),
-    ("trusts-removed-directories", "a_directory_that_was_made_again_is_found"),
-    ("retries-only-known-calls", "calls_on_names_reach_a_directory_that_was_made_again"),
-    ("retries-only-creates", "calls_on_names_reach_a_directory_that_was_made_again"),
-    ("recalls-under-the-rename-lock", "a_rename_that_waits_for_a_delegate_delays_no_other"),
+    ("size-before-pages", "races::a_dirty_mapping_stores_no_padding_over_an_append"),
+    ("size-before-pages", "races::a_copy_beside_a_stat_reads_no_padding"),
+    ("forgets-padding", "races::a_growth_without_a_refresh_stores_no_padding"),
+    ("unordered-short-reads", "races::concurrent_reads_beyond_a_foreign_truncation_end_with_the_file"),
+    ("reads-pass-truncations", "races::a_follower_of_local_truncations_reads_no_zeroes"),
+    ("own-commits-look-foreign", "races::a_file_that_one_mount_writes_and_reads_stays_cached"),
+    ("opens-refresh-nothing", "races::a_copy_after_an_open_or_a_lock_is_current"),
+    ("locks-refresh-nothing", "races::a_copy_after_an_open_or_a_lock_is_current"),
+    ("handovers-keep-sizes", "races::a_lock_file_hands_over_sizes_and_names"),
+    ("keeps-restamped-pages", "races::a_change_that_keeps_size_and_mtime_is_seen"),
+    ("stores-padding", "races::a_mapping_does_not_extend_a_truncated_file"),
+    ("misplaced-appends", "races::an_append_after_a_truncation_is_not_cached_at_the_old_end"),
+    ("keeps-padding", "races::a_follower_of_local_appends_reads_no_padding"),
+    ("reads-pass-writes", "races::a_follower_of_local_appends_reads_no_padding"),
+    ("caches-shared-files", "races::a_reader_beside_a_local_writer_gets_the_foreign_size"),
+    ("cached-appends", "races::a_reader_beside_a_local_writer_gets_the_foreign_size"),
+    ("trusts-unleased-names", "name_races::a_busy_path_follows_the_renames_of_both_mounts"),
+    ("moves-validities", "name_races::a_busy_path_follows_the_renames_of_both_mounts"),
+    ("moved-files-look-linked", "name_races::only_one_mount_claims_a_job"),
+    ("refuses-only-revalidations", "name_races::only_one_mount_claims_a_job"),
+    ("retries-hold-nothing", "name_races::a_file_that_keeps_being_replaced_can_be_opened"),
+    ("keeps-moved-directories", "name_races::a_directory_that_was_moved_can_be_moved"),
+    ("restarts-forget-names", "name_races::a_directory_that_was_moved_can_be_moved"),
+    ("recalls-under-the-rename-lock", "name_races::a_rename_that_waits_for_a_delegate_delays_no_other"),
 ];
 
-struct World {
-    cluster: Arc<Cluster>,
-    a: Arc<Linux>,
-    b: Arc<Linux>,
+pub(super) struct World {
+    pub cluster: Arc<Cluster>,
+    pub a: Arc<Linux>,
+    pub b: Arc<Linux>,
     /// A mount without a kernel.
-    plain: Client,
+    pub plain: Client,
 }
 
 impl World {
     /// What a new mount reads.
-    async fn stored(&self, path: &str) -> FsResult<Vec<u8>> {
+    pub async fn stored(&self, path: &str) -> FsResult<Vec<u8>> {
         self.cluster.client().get(path).await
     }
 }
 
-fn run_with(restrict: impl Fn(&mut Options), scenario: impl AsyncFn(&World) -> FsResult<()>) {
+pub(super) fn run_with(restrict: impl Fn(&mut Options), scenario: impl AsyncFn(&World) -> FsResult<()>) {
     for seed in seeds(SEEDS) {
         let (maps_direct, hides_pids) = (seed % 2 == 1, seed % 4 >= 2);
-        let mut options = Options { maps_direct, hides_pids, expires_names: true, validity: Duration::from_secs(1) };
+        let mut options = Options { maps_direct, hides_pids, validity: Duration::from_secs(1) };
         restrict(&mut options);
         println!("seed {seed}: {options:?}");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
@@ -84,13 +71,13 @@ fn run_with(restrict: impl Fn(&mut Options), scenario: impl AsyncFn(&World) -> F
             cluster.clock.follow_runtime();
             *cluster.latency.lock() = Some(Random::new(4 * seed));
             let [a, b] = [1, 2].map(|n| Linux::mount(&cluster, options, 4 * seed + n));
-            ends(scenario(&World { plain: cluster.client(), cluster, a, b })).await
+            ends(scenario(&World { plain: cluster.client_with(|s| s.exact_names = true), cluster, a, b })).await
         });
         assert_eq!(result, Ok(()), "seed {seed}");
     }
 }
 
-fn run(scenario: impl AsyncFn(&World) -> FsResult<()>) {
+pub(super) fn run(scenario: impl AsyncFn(&World) -> FsResult<()>) {
     run_with(|_| {}, scenario);
 }
 
@@ -102,7 +89,7 @@ fn assert_no_zeroes(bytes: &[u8]) {
 fn each_scenario_fails_without_its_mend() {
     let is_found = |bug: &str, test: &str| {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        let output = command.args(["--exact", &format!("linux::races::{test}")]).env("FUSEFS_PLANT", bug).output();
+        let output = command.args(["--exact", &format!("linux::{test}")]).env("FUSEFS_PLANT", bug).output();
         String::from_utf8_lossy(&output.unwrap().stdout).contains("0 passed; 1 failed")
     };
     let missed: Vec<_> = MENDS.iter().filter(|(bug, test)| !is_found(bug, test)).collect();
@@ -300,6 +287,9 @@ fn a_mapping_does_not_extend_a_truncated_file() {
         w.plain.put("f", &[0; 9000]).await?;
         let file = w.a.open(1, "f", O_RDWR).await?;
         w.a.store(&file, 2, b'!').await?;
+        if w.a.draw(2) == 0 {
+            w.a.restart(); // the next client does not know which zeroes were read
+        }
         w.plain.truncate("f", 3).await?;
         w.a.flock(&file, LockOp::Write).await?;
         w.a.close(file).await?;
@@ -395,215 +385,4 @@ fn a_reader_beside_a_local_writer_gets_the_foreign_size() {
         tokio::try_join!(rewrite, read).map(drop)
     };
     run_with(|options| options.maps_direct = true, scenario);
-}
-
-/// Machine `a` has cached the name `f`, and `b` renames that file to `kept`.
-async fn rename_away(w: &World) -> FsResult<()> {
-    w.b.write_file(1, "f", 0, b"old").await?;
-    w.a.read_file(1, "f").await?;
-    w.b.rename(1, "f", "kept").await
-}
-
-#[test]
-fn no_write_reaches_a_file_that_was_renamed_away() {
-    run(async |w: &World| {
-        rename_away(w).await?;
-        if w.a.draw(3) == 0 {
-            w.a.restart();
-        }
-        let look = async {
-            match w.a.draw(3) {
-                0 => w.a.stat(1, "kept").await.map(drop),
-                1 => w.a.list_root(1).await,
-                _ => Ok(()),
-            }
-        };
-        let write = |thread: u32| async move {
-            sleep_ms(w.a.draw(3) * w.a.draw(20)).await;
-            w.a.write_file(thread, "f", O_TRUNC, b"new").await
-        };
-        let (looked, written) = tokio::join!(look, join_all((2..3 + w.a.draw(3) as u32).map(write)));
-        assert_eq!(w.stored("kept").await?, b"old");
-        assert_eq!(w.stored("f").await?, b"new");
-        written.into_iter().chain([looked]).collect()
-    });
-}
-
-#[test]
-fn no_write_reaches_such_a_file_after_a_pause() {
-    run(async |w: &World| {
-        rename_away(w).await?;
-        let ((), looked, written) =
-            tokio::join!(w.a.pause(1200), w.a.stat(1, "kept"), w.a.write_file(2, "f", O_TRUNC, b"new"));
-        assert_eq!(w.stored("kept").await?, b"old");
-        looked.and(written)
-    });
-}
-
-#[test]
-fn no_write_reaches_a_file_by_a_removed_link() {
-    run(async |w: &World| {
-        w.b.write_file(1, "f", 0, b"old").await?;
-        w.b.link(1, "f", "backup").await?;
-        let first = w.a.draw(2);
-        for name in ["f", "backup", "f"].into_iter().skip(first).take(2) {
-            w.a.stat(1, name).await?;
-        }
-        w.b.remove(1, "f").await?;
-        w.a.write_file(1, "f", O_TRUNC, b"new").await?;
-        assert_eq!((w.stored("backup").await?, w.stored("f").await?), (b"old".to_vec(), b"new".to_vec()));
-        Ok(())
-    });
-}
-
-#[test]
-fn only_one_mount_claims_a_job() {
-    run(async |w: &World| {
-        rename_away(w).await?;
-        assert_eq!(w.a.rename(1, "f", "kept").await, Err(FsError::NotFound));
-        Ok(())
-    });
-}
-
-#[test]
-fn a_rename_by_a_cached_name_shows_what_it_has_moved() {
-    run(async |w: &World| {
-        rename_away(w).await?;
-        w.b.write_file(1, "f", 0, b"the second").await?;
-        w.a.rename(1, "f", "mine").await?;
-        assert_eq!(w.a.stat(1, "mine").await?, 10);
-        Ok(())
-    });
-}
-
-/// The client cannot hold a file for the retry of thread 0.
-#[test]
-fn a_file_that_keeps_being_replaced_can_be_opened() {
-    let scenario = async |w: &World| {
-        let versions = ["f", "1", "2", "3", "4", "5"];
-        for name in versions {
-            w.plain.put(name, b"whole").await?;
-        }
-        w.a.read_file(1, "f").await?;
-        let replace = async {
-            for name in &versions[1..] {
-                w.plain.rename(name, "f", RenameMode::Replace).await?;
-                sleep_ms(w.b.draw(15)).await;
-            }
-            FsResult::Ok(())
-        };
-        let read = async {
-            for _ in 0..4 {
-                assert_eq!(w.a.read_file(1, "f").await?, b"whole");
-            }
-            FsResult::Ok(())
-        };
-        tokio::try_join!(replace, read).map(drop)
-    };
-    run_with(|options| options.hides_pids = false, scenario);
-}
-
-#[test]
-fn a_directory_that_was_moved_can_be_moved() {
-    run(async |w: &World| {
-        for dir in ["new", "work", "done", "new/job"] {
-            w.a.mkdir(1, dir).await?;
-        }
-        w.b.rename(1, "new/job", "work/job").await?;
-        w.a.rename(1, "work/job", "done/job").await
-    });
-}
-
-/// The client cannot tell that thread 0 renames.
-#[test]
-fn a_rename_that_waits_for_a_delegate_delays_no_other() {
-    let scenario = async |w: &World| {
-        for dir in ["x", "y"] {
-            w.a.mkdir(1, dir).await?;
-            w.a.write_file(1, &format!("{dir}/f"), 0, b"job").await?;
-        }
-        let (_journal, delegate) = (w.cluster.delegate(), w.cluster.client());
-        delegate.mkdir("d").await?;
-        let held = delegate.mkdir("d/e").await?;
-        delegate.create("d/e/own").await?;
-        w.a.stat(1, "d/e").await?;
-        assert!(w.cluster.is_delegated(held));
-        delegate.meta.cut(true);
-        let other = async {
-            sleep_ms(200).await;
-            let renamed = tokio::time::timeout(Duration::from_secs(1), w.a.rename(2, "y/f", "g")).await;
-            delegate.meta.cut(false);
-            renamed.expect("the other rename waits too")
-        };
-        tokio::try_join!(w.a.rename(1, "x/f", "d/e/f"), other).map(drop)
-    };
-    run_with(|options| options.hides_pids = false, scenario);
-}
-
-#[test]
-fn calls_on_names_reach_a_directory_that_was_made_again() {
-    run(async |w: &World| {
-        let dirs = &["d", "d/e"][..1 + w.a.draw(2)];
-        let innermost = dirs[dirs.len() - 1];
-        let (theirs, ours) = (&format!("{innermost}/theirs"), &format!("{innermost}/ours"));
-        w.a.write_file(1, "own", 0, b"own").await?;
-        for dir in dirs {
-            w.b.mkdir(1, dir).await?;
-        }
-        w.a.stat(1, innermost).await?;
-        for dir in dirs.iter().rev() {
-            w.b.remove(1, dir).await?;
-        }
-        for dir in dirs {
-            w.b.mkdir(1, dir).await?;
-        }
-        w.b.write_file(1, theirs, 0, b"new").await?;
-        match w.a.draw(7) {
-            0 => assert_eq!(w.a.stat(1, theirs).await?, 3),
-            1 => assert_eq!(w.a.read_file(1, theirs).await?, b"new"),
-            2 => w.a.remove(1, theirs).await?,
-            3 => w.a.rename(1, theirs, "taken").await?,
-            4 => w.a.rename(1, "own", ours).await?,
-            5 => w.a.link(1, "own", ours).await?,
-            _ => {
-                let error = w.a.mkdir(1, theirs).await.expect_err("the name exists");
-                assert!(error == FsError::Exists || w.a.options.hides_pids, "{error}");
-                assert_eq!(w.a.stat(1, theirs).await?, 3);
-            }
-        }
-        Ok(())
-    });
-}
-
-#[test]
-fn a_directory_that_was_made_again_is_found() {
-    run(async |w: &World| {
-        let dirs = &["d", "d/e"][..1 + w.a.draw(2)];
-        let (innermost, has_file) = (dirs[dirs.len() - 1], w.a.draw(2) == 0);
-        let path = &format!("{innermost}/f");
-        for dir in dirs {
-            w.b.mkdir(1, dir).await?;
-        }
-        let working_directory = w.a.enter(2, innermost).await?;
-        if has_file {
-            w.b.write_file(1, path, 0, b"old").await?;
-            w.a.stat(1, path).await?;
-            w.b.remove(1, path).await?;
-        }
-        for dir in dirs.iter().rev() {
-            w.b.remove(1, dir).await?;
-        }
-        for dir in dirs {
-            w.b.mkdir(1, dir).await?;
-        }
-        if w.a.draw(2) == 0 {
-            w.a.mkdir(1, &format!("{innermost}/sub")).await?;
-        }
-        w.a.write_file(1, path, O_TRUNC, b"new").await?;
-        assert_eq!(w.stored(path).await?, b"new");
-        for _ in 0..2 {
-            assert_eq!(w.a.access_at(2, &working_directory, "other").await, Err(FsError::NotFound));
-        }
-        Ok(())
-    });
 }

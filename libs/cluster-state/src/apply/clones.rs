@@ -7,6 +7,7 @@ use crate::{
     command::backup::ReviveVolume,
     command::{Applied, ClusterOutcome, CreateVolume, Reject, reject},
     family::{Branch, BranchId, Family, catalog},
+    history::Behaviour::LastingClones,
     valid,
 };
 use fusefs_types::{
@@ -58,7 +59,7 @@ impl ClusterState {
             return reject(FsError::Invalid, "a clone shares the objects of its source, so it needs the same store");
         }
         // Mounts may have exceeded the capacity.
-        let is_as_large = self.level >= crate::level::UNDELETE && (1..=c.spec.capacity).contains(&shape.capacity);
+        let is_as_large = LastingClones.holds_at(self.level) && (1..=c.spec.capacity).contains(&shape.capacity);
         if c.spec.capacity != 0 && c.spec.capacity < shape.bytes && !is_as_large {
             let (asked, needed) = (units::exact(c.spec.capacity), shape.bytes.div_ceil(1 << 20));
             let text = format!("a capacity of {asked} is too small for the source's files; give at least {needed}MiB");

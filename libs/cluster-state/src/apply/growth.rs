@@ -11,7 +11,7 @@ use crate::{
 use fusefs_types::{
     FsError, PartitionId, VolumeId,
     cluster::VolumeState,
-    hooks::{ForTests, Plant},
+    hooks::{ForTests, Injection},
     limits::PARTITIONS_MAX,
 };
 
@@ -28,7 +28,7 @@ pub enum GrowthBugs {
     AbandonsReady,
 }
 
-impl Plant for GrowthBugs {
+impl Injection for GrowthBugs {
     const NONE: &'static GrowthBugs = &GrowthBugs::None;
 }
 
@@ -80,7 +80,7 @@ impl ClusterState {
         self.check_placement(std::slice::from_ref(&c.nodes))?;
         let (id, ranges) = (PartitionId(self.next_partition), vec![ino_range(v.next_range)]);
         self.next_partition += 1;
-        if *self.planted != GrowthBugs::RangeTwice {
+        if *self.injected != GrowthBugs::RangeTwice {
             self.volumes.entry(c.volume).and_modify(|v| v.next_range += 1);
         }
         let members = c.nodes.iter().map(|node| (self.number_replica(), *node)).collect();
@@ -110,7 +110,7 @@ impl ClusterState {
     }
 
     fn abandon_partition(&mut self, partition: PartitionId) {
-        if self.is_pending(partition) || *self.planted == GrowthBugs::AbandonsReady {
+        if self.is_pending(partition) || *self.injected == GrowthBugs::AbandonsReady {
             self.additions.pending.retain(|_, pending| *pending != partition);
             self.doom_partitions(&[partition]);
         }

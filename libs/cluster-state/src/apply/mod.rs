@@ -24,8 +24,7 @@ use fusefs_types::{ClusterId, FsError, cluster::NodeRecord};
 impl ClusterState {
     /// Applies one command. Deterministic and total.
     pub fn apply(&mut self, command: &ClusterCommand) -> Applied {
-        // `DeleteDetached` is in logs of before the levels.
-        if command.level() > self.level && !matches!(command, ClusterCommand::DeleteDetached(_)) {
+        if command.level() > self.level {
             return reject(FsError::UpgradeNeeded, "not all masters know this command yet");
         }
         match command {
@@ -34,6 +33,7 @@ impl ClusterState {
             ClusterCommand::ReserveStore => self.reserve_store(),
             ClusterCommand::AddStore(store) => self.add_store(store),
             ClusterCommand::SetStoreAddress(store) => self.set_store_address(store),
+            ClusterCommand::ChangeMarkers(c) => self.change_markers(c),
             ClusterCommand::SetProbe((store, probe)) => self.set_probe(*store, probe),
             ClusterCommand::Rekey(store) => self.rekey(store),
             ClusterCommand::SetSse((store, sse)) => self.set_sse(*store, sse),
@@ -63,6 +63,7 @@ impl ClusterState {
                 Ok(ClusterOutcome::Ok)
             }
             ClusterCommand::OpenSession(c) => self.open_session(c),
+            ClusterCommand::OpenSessionWith((c, token)) => self.open_session_with(c, *token),
             ClusterCommand::AttachSession(c) => self.attach_session(c),
             ClusterCommand::Fence(c) => self.fence(c),
             ClusterCommand::EndSession(c) => self.end_session(c),
@@ -89,7 +90,7 @@ impl ClusterState {
             ClusterCommand::Source(command) => self.change_sources(command),
             ClusterCommand::Growth(command) => self.grow(command),
             ClusterCommand::SetEvictAfter((volume, seconds)) => self.set_evict_after(*volume, *seconds),
-            ClusterCommand::LapseSession((session, at_ns)) => self.lapse_session(*session, *at_ns),
+            ClusterCommand::ExpireSession((session, at_ns)) => self.expire_session(*session, *at_ns),
         }
     }
 

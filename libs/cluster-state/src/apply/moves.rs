@@ -4,7 +4,7 @@
 use crate::{
     ClusterState,
     command::*,
-    level,
+    history::Behaviour::VolumePrefixes,
     record::*,
     valid::{self, REPLICAS_MAX},
 };
@@ -15,7 +15,7 @@ use fusefs_types::{
 
 impl ClusterState {
     pub(super) fn set_level(&mut self, level: u32) -> Applied {
-        if self.level < level::VOLUME_KEYS && level >= level::VOLUME_KEYS {
+        if !VolumePrefixes.holds_at(self.level) && VolumePrefixes.holds_at(level) {
             self.prefixes_from = VolumeId(self.next_volume); // the objects of earlier volumes stay where they are
         }
         self.level = self.level.max(level);
@@ -197,7 +197,7 @@ impl ClusterState {
             return reject(FsError::InUse, format!("metanode {} still has replicas", node.addr));
         }
         // An operator may have taken it back since the leading master looked.
-        if self.level >= level::ACCESS_AND_RECOVERY && self.duty(id) != Some(Duty::Leaving) {
+        if self.duty(id) != Some(Duty::Leaving) {
             let text = format!("metanode {0} is to stay; `fusefs node remove {0}` takes it out", node.addr);
             return reject(FsError::Conflict, text);
         }

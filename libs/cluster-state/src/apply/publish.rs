@@ -139,7 +139,7 @@ impl ClusterState {
     }
 }
 
-/// The answer to a repeated request.
+/// The reply to a repeated request.
 fn same(p: &Publication, c: &PublishSpec) -> Applied {
     if p.ending {
         return reject(FsError::Conflict, "the node is still being fenced; try again");

@@ -19,7 +19,7 @@ impl ClusterState {
         if c.resume {
             return self.resume_session(volume, c);
         }
-        // The answer to the first try may have been lost: one kernel connection is one session.
+        // The reply to the first try may have been lost: one kernel connection is one session.
         let again = |s: &&Session| c.mount.0 != 0 && s.mount == c.mount && s.volume == volume && s.ending.is_none();
         if let Some(s) = self.sessions.values().find(again) {
             let resume = OpenSession { session: s.id, ..c.clone() };
@@ -100,7 +100,8 @@ impl ClusterState {
 
     pub(super) fn end_session(&mut self, c: &EndSession) -> Applied {
         if c.token.is_none() {
-            self.lapsed.retain(|(session, _)| *session != c.session); // an operator's word keeps the mount out
+            self.expired.retain(|(session, _)| *session != c.session); // an operator's command keeps the mount out
+            self.token_uses.returning.remove(&c.session);
         }
         let Some(s) = self.sessions.get_mut(&c.session) else { return Ok(ClusterOutcome::Ok) };
         if c.token.is_some_and(|t| t < s.token) {
@@ -131,6 +132,8 @@ impl ClusterState {
             |s: &Session| s.ending.as_ref().filter(|e| e.pending.is_empty()).map(|e| e.revoked || e.leftovers > 0);
         let Some(sweep) = self.sessions.get(&id).and_then(done) else { return };
         let Some(s) = self.sessions.remove(&id) else { return };
+        self.token_uses.sessions.remove(&id);
+        self.token_uses.suspended.remove(&id);
         let store = self.volumes.get(&s.volume).map(|v| v.store);
         if let (true, Some(store)) = (sweep, store) {
             let sweep = Sweep { session: id, volume: s.volume, store, since_ns: at_ns, round: SweepRound::First };

@@ -5,7 +5,8 @@ use crate::{
     ClusterState,
     command::{Applied, ClusterOutcome, Reject, reject, sources::SourceCommand},
     family::Family,
-    level, valid,
+    history::Behaviour::RestoredSources,
+    valid,
     view::{identity, store_place},
 };
 use fusefs_types::{
@@ -115,7 +116,7 @@ impl ClusterState {
 
     /// Refuses to restore a family whose sources this cluster cannot take.
     pub fn admit_sources(&self, family: &Family) -> Result<(), Reject> {
-        if !family.sources.is_empty() && self.level < level::SOURCES {
+        if !family.sources.is_empty() && !RestoredSources.holds_at(self.level) {
             return reject(FsError::UpgradeNeeded, "its volumes have imported files, which not all masters know yet");
         }
         match family.sources.iter().find(|(name, own)| self.sources.get(*name).is_some_and(|old| !old.is_like(own))) {

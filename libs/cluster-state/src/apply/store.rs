@@ -1,6 +1,6 @@
 //! Object stores.
 
-use crate::{ClusterState, command::*, valid};
+use crate::{ClusterState, command::*, markers::MarkerChanges, valid};
 use fusefs_types::{
     FsError, StoreId,
     cluster::{ProbeCheck, StoreRecord, StoreSse, StoreSts, VolumeState},
@@ -77,6 +77,7 @@ impl ClusterState {
         self.prune_backups();
         self.stores.remove(&c.store);
         self.sts.remove(&c.store);
+        self.markers.retain(|(store, _)| *store != c.store);
         if self.default_store == c.store {
             self.default_store = StoreId(0);
         }
@@ -144,6 +145,17 @@ impl ClusterState {
             None => {
                 self.sts.remove(&store);
             }
+        }
+        Ok(ClusterOutcome::Ok)
+    }
+
+    pub(super) fn change_markers(&mut self, c: &MarkerChanges) -> Applied {
+        if self.store(c.store).is_none() {
+            return reject(FsError::NotFound, format!("no store number {}", c.store));
+        }
+        self.markers.extend(c.written.iter().map(|place| (c.store, *place)));
+        for place in &c.deleted {
+            self.markers.remove(&(c.store, *place));
         }
         Ok(ClusterOutcome::Ok)
     }

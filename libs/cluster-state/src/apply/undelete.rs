@@ -3,7 +3,7 @@
 use super::{clones::with_own_trash, volume::no_number};
 use crate::{
     ClusterState,
-    command::{Applied, CreateVolume, DeleteVolume, backup::ReviveVolume, reject},
+    command::{Applied, ClusterOutcome, CreateVolume, DeleteVolume, backup::ReviveVolume, reject},
     family::{Branch, BranchId, LAST_POINT},
     valid,
 };
@@ -30,6 +30,7 @@ impl ClusterState {
     fn want_last_point(&mut self, volume: VolumeId) {
         let Some(v) = self.volume(volume).cloned() else { return };
         let id = self.enrol(&v);
+        self.retain_tokens(volume, &v.spec.name, id);
         self.change_branch(id, |branch| {
             (branch.deleted, branch.open) = (true, None);
             branch.wanted = [(LAST_POINT.to_owned(), 0)].into();
@@ -76,6 +77,11 @@ impl ClusterState {
         family.next_branch += 1;
         family.branches.insert(id.1, Branch { capacity, inodes, replicas, every_ms, keep_ms, base, seed, ..new });
         let (placement, redundancy) = (c.placement.clone(), c.redundancy.clone());
-        self.place_branch(id, &CreateVolume { spec, placement, redundancy, hash_key: [0; 16], at_ns: c.at_ns })
+        let create = CreateVolume { spec, placement, redundancy, hash_key: [0; 16], at_ns: c.at_ns };
+        let outcome = self.place_branch(id, &create)?;
+        if let ClusterOutcome::Volume(volume) = outcome {
+            self.pass_tokens_on(c.branch, volume, name);
+        }
+        Ok(outcome)
     }
 }

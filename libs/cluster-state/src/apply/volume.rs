@@ -338,7 +338,11 @@ fn differences(old: &VolumeSpec, new: &VolumeSpec) -> String {
         label.map_or_else(|| "off".to_owned(), |(_, seconds)| format!("{seconds} s"))
     };
     differ("trash", time(old, TRASH_LABEL), time(new, TRASH_LABEL));
-    differ("evict-after", time(old, EVICT_LABEL), time(new, EVICT_LABEL));
+    let eviction = |s: &VolumeSpec| match s.labels.iter().any(|(key, _)| key == EVICT_LABEL) {
+        true => time(s, EVICT_LABEL),
+        false => "the default or off".to_owned(),
+    };
+    differ("evict-after", eviction(old), eviction(new));
     if words.is_empty() {
         words.push("other labels".into());
     }

@@ -4,7 +4,6 @@ use super::{CreateVolume, DeleteVolume};
 use crate::{
     codec::{pack_enum, pack_struct},
     family::BranchId,
-    level,
 };
 use bytes::Bytes;
 use fusefs_types::{
@@ -123,20 +122,6 @@ pub enum BackupCommand {
     Pin((u64, Option<PointPin>)),
     /// `Finish`, with the memory that each partition takes.
     FinishSized((FinishPoint, Vec<u64>)),
-}
-
-impl BackupCommand {
-    /// As [`super::ClusterCommand::level`].
-    pub fn level(&self) -> u32 {
-        use BackupCommand::*;
-        match self {
-            Begin(_) | Abort(_) | Finish(_) | Published(_) | Age(_) | SetSchedule(_) | WantSnapshot(_)
-            | DeleteSnapshot(_) | Clone(_) | Retire(_) | Reaped(_) | Stage(_) | Adopt(_) | Revive(_) => level::POINTS,
-            DeleteRetaining(_) | Purge(_) | Undelete(_) | WantReplacement(_) | Pin(_) | FinishSized(_) => {
-                level::UNDELETE
-            }
-        }
-    }
 }
 
 pack_struct!(FamilyTime { clock_ms, default });

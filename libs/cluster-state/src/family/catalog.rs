@@ -24,7 +24,7 @@ pack_struct!(ObjectLife { id, birth, death, size });
 /// Why a catalog or a page of a ledger cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CatalogError {
-    /// It is cut, or its bytes have changed.
+    /// It is truncated, or its bytes have changed.
     Damaged,
     /// It has this format version, which this binary does not know.
     Newer(u8),

@@ -139,7 +139,8 @@ impl Family {
             let Some((newest, _)) = retired.points.last_key_value() else { return Some((*number, None)) };
             // Only a partition or a ledger has the records by which the heir can delete the objects.
             let inherits = |b: &Branch| b.base == Some(*newest) && (b.is_ready() || b.ledger.is_some());
-            let fits = |b: &Branch| level < crate::level::UNDELETE || may_inherit(b, retired);
+            let fits =
+                |b: &Branch| !crate::history::Behaviour::LastingClones.holds_at(level) || may_inherit(b, retired);
             self.branches.iter().find(|(_, b)| inherits(b) && fits(b)).map(|(heir, _)| (*number, Some(*heir)))
         })
     }

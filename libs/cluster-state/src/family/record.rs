@@ -15,7 +15,7 @@ pub(crate) const LAST_POINT: &str = "";
 pub type BranchId = (FamilyId, u64);
 
 /// Where the objects of a family are, below the prefix of its store. A restore keeps it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ObjectPlace {
     /// Volume whose part of the store has them; 0 = they are in no part.
     pub part: VolumeId,
@@ -58,7 +58,7 @@ pub struct Family {
 pub struct Branch {
     /// The volume; 0 once its replicas are gone, and until a restore has placed it.
     pub volume: VolumeId,
-    /// Its parameters as they were asked for.
+    /// Its parameters as they were requested.
     pub spec: VolumeSpec,
     /// Its capacity now.
     pub capacity: u64,
@@ -195,6 +195,12 @@ impl ObjectPlace {
     pub fn within(&self, whole: &StoreRecord) -> StoreRecord {
         let part = if self.part == VolumeId(0) { whole.clone() } else { whole.part_of(self.part) };
         StoreRecord { id: self.store, ..part }
+    }
+
+    /// The directory of these objects, below the prefix of a store.
+    pub fn directory(&self, whole: &StoreRecord) -> String {
+        let part = self.within(&StoreRecord { prefix: String::new(), ..whole.clone() });
+        format!("{}/{}", part.prefix, part.id).trim_start_matches('/').to_owned()
     }
 }
 

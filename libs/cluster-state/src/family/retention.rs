@@ -1,7 +1,7 @@
 //! Which backups expire (`docs/design/backup.md`).
 
 use super::{Branch, Family};
-use crate::level;
+use crate::history::Behaviour::GradualRetention;
 use fusefs_types::{backup::BackupSchedule, cluster::point_call::PointPin};
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ const CROWDED: usize = 1 << 15;
 /// How the backups of a family are chosen.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RetentionRule {
-    /// Below [`level::RETENTION`]. Logs of those levels must replay to the same state, so this rule never changes.
+    /// Without [`GradualRetention`]. Logs of those levels must replay to the same state, so this rule never changes.
     Quarters,
     /// Steps that double with age.
     Graded,
@@ -77,18 +77,13 @@ fn expired(branch: &Branch, rule: RetentionRule, default: BackupSchedule, now_ms
 impl Family {
     fn retention_rule(&self, level: u32) -> RetentionRule {
         let points = self.branches.values().flat_map(Branch::kept);
-        if level < level::RETENTION {
+        if !GradualRetention.holds_at(level) {
             RetentionRule::Quarters
         } else if points.map(|(_, point)| 1 + point.images.len()).sum::<usize>() < CROWDED {
             RetentionRule::Graded
         } else {
             RetentionRule::Coarse
         }
-    }
-
-    /// [`Family::has_expired_at_level`] for the newest level.
-    pub fn has_expired(&self, default: BackupSchedule, now_ms: u64) -> bool {
-        self.has_expired_at_level(level::LEVEL, default, now_ms)
     }
 
     /// Whether a backup has expired at this level of the masters' log, and this time of the family's clock.

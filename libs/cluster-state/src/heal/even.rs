@@ -7,7 +7,7 @@
 
 use super::survey::Survey;
 use crate::{
-    ClusterState, level,
+    ClusterState,
     placement::{self, Spot},
     record::{Move, MoveReason, Partition},
 };
@@ -27,7 +27,7 @@ const REPLICA_BYTES: u64 = 64 << 20;
 const GAP_BYTES: u64 = 4 * REPLICA_BYTES;
 /// The same while they differ by less than a quarter of what they have on average.
 const GAP_PART: u64 = 4;
-/// Partitions in a look; the next look sees the next ones. The leading master answers no call meanwhile.
+/// Partitions in a look; the next look sees the next ones. The leading master serves no call meanwhile.
 const LOOK_MAX: usize = 128;
 
 /// Whether replicas of ready volumes move for another reason than to be spread.
@@ -57,7 +57,7 @@ impl<'a> Survey<'a> {
     /// The next move that only spreads replicas. Those that needlessly share a zone or host move first.
     pub fn spread(&self) -> Option<Spread<'a>> {
         let rests = self.facts.calm && self.facts.unwell.is_empty() && self.running().is_empty();
-        if !rests || self.state.level() < level::ZONES || self.state.is_partly_zoned() {
+        if !rests || self.state.is_partly_zoned() {
             return None;
         }
         let free = self.free_to_move();

@@ -11,8 +11,6 @@ pub const SILENT_MS: u64 = 3_000;
 pub struct NodeFacts {
     /// Time since the last heartbeat, or since this master leads.
     pub silent_ms: u64,
-    /// It knows the orders of moves.
-    pub moves: bool,
     /// It refuses growth, or has refused a new replica lately.
     pub full: bool,
     pub memory_used: u64,
@@ -49,7 +47,7 @@ pub struct HealFacts {
     pub turn: usize,
     /// The replicas that lead, by partition.
     pub leaders: BTreeMap<PartitionId, ReplicaId>,
-    /// Partitions whose leader was asked to hand over a few minutes ago. For now the present one leads on.
+    /// Partitions whose leader was asked to transfer leadership a few minutes ago. For now the present leader stays.
     pub leads_on: BTreeSet<PartitionId>,
 }
 

@@ -1,6 +1,6 @@
-//! Which partition's leader should hand over, so that no metanode leads clearly more than others. After a restart a
-//! metanode leads nothing, and what it led stays with the others. Zones and hosts come second: for them a leader hands
-//! over only where metanodes become no less even by it.
+//! Which partition's leader should transfer leadership, so that no metanode leads clearly more than others. After a
+//! restart a metanode leads nothing, and what it led stays with the others. Zones and hosts come second: for them
+//! leadership is transferred only where metanodes become no less even by it.
 
 use super::{facts::HealFacts, survey::Survey};
 use crate::{ClusterState, placement::Spot, record::Partition};
@@ -12,7 +12,7 @@ const LEAD_GAP: u32 = 1;
 /// And this part of what metanodes lead on average: with many partitions a few more are no burden.
 const LEAD_PART: u32 = 8;
 
-/// A hand-over that spreads leaders.
+/// A leadership transfer that spreads leaders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderMove {
     pub partition: PartitionId,
@@ -51,7 +51,7 @@ impl<'a> Led<'a> {
         (lead(&self.all, &one, &other), lead(&self.of, &(volume, one), &(volume, other)))
     }
 
-    /// Whether a hand-over brings two zones nearer to each other, or two hosts and no zones further apart.
+    /// Whether a transfer brings two zones nearer to each other, or two hosts and no zones further apart.
     fn evens(&self, from: Spot<'a>, to: Spot<'a>, gap: u32) -> bool {
         let (zones, hosts) = (lead(&self.zones, &from.0, &to.0), lead(&self.hosts, &from.1, &to.1));
         zones > gap || (hosts > gap && (zones > 0 || from.0 == to.0))
@@ -70,10 +70,10 @@ fn leader(facts: &HealFacts, p: &Partition) -> Option<(ReplicaId, NodeId)> {
     p.members.iter().find(|(replica, _)| replica == leader).copied()
 }
 
-/// The hand-over that helps most; None: leaders are spread well enough. Each one brings two metanodes nearer to each
-/// other, or else two zones, or else two hosts, and makes none of those before less even. So it ends. The leading
-/// master asks when all replicas have been well for a while.
-pub fn hand_over(state: &ClusterState, facts: &HealFacts) -> Option<LeaderMove> {
+/// The leadership transfer that helps most; None: leaders are spread well enough. Each one brings two metanodes nearer
+/// to each other, or else two zones, or else two hosts, and makes none of those before less even. So it ends. The
+/// leading master calls this when all replicas have been healthy for a while.
+pub fn transfer_leader(state: &ClusterState, facts: &HealFacts) -> Option<LeaderMove> {
     let survey = Survey::new(state, facts, 0);
     let led = Led::new(&survey);
     let serving = state.nodes().filter(|n| survey.serves(n.id)).count() as u32;

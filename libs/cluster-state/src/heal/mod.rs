@@ -1,4 +1,4 @@
-//! Which replicas are to move, as a function of the masters' state and of what the leading master has heard
+//! Which replicas are to move, as a function of the masters' state and of what the leading master has learned
 //! (docs/design/replication.md). It only proposes, and `apply` checks each move again. What to do for a move
 //! that has begun is in [`step()`].
 
@@ -12,7 +12,7 @@ mod survey;
 
 pub use even::{gives_way, repairs};
 pub use facts::{HealFacts, HealSettings, NodeFacts, SILENT_MS};
-pub use lead::{LeaderMove, hand_over};
+pub use lead::{LeaderMove, transfer_leader};
 pub use recover::{Remains, recover};
 pub use step::{MoveFacts, Step, is_led, settled, step};
 pub use survey::patience_ms;
@@ -20,7 +20,6 @@ pub use survey::patience_ms;
 use crate::{
     ClusterState,
     command::StartMove,
-    level,
     placement::{self, Candidate},
     record::{Move, MoveReason, Partition, Volume},
 };
@@ -46,13 +45,10 @@ pub struct Plan {
     pub wishes: BTreeMap<VolumeId, String>,
 }
 
-/// Moves that should begin now (`now_ns`: Unix time). A new leading master asks when each metanode that lives has sent
+/// Moves that should begin now (`now_ns`: Unix time). A new leading master calls this when each live metanode has sent
 /// it a heartbeat.
 pub fn plan(state: &ClusterState, now_ns: u64, facts: &HealFacts, settings: &HealSettings) -> Plan {
     let mut plan = Plan::default();
-    if state.level < level::MOVES {
-        return plan;
-    }
     let survey = Survey::new(state, facts, settings.grace_ms);
     let ready = state.volumes().filter(|v| v.state == VolumeState::Ready);
     let mut needs: Vec<Need<'_>> = ready.flat_map(|v| survey.needs(v)).collect();

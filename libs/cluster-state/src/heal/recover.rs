@@ -1,4 +1,4 @@
-//! Which replica goes on alone when most of a partition's replicas are lost for good. An operator orders that: what
+//! Which replica goes on alone when most of a partition's replicas are lost for good. An operator requests that: what
 //! only the lost ones had is lost with them.
 
 use crate::{
@@ -18,8 +18,8 @@ pub struct Remains {
     pub logs: BTreeMap<ReplicaId, LogEnd>,
 }
 
-/// The order to go on with one replica: that on the metanode `on`, or else the one with the longest log. Refused while
-/// the others may still go on without an order.
+/// The command to go on with one replica: that on the metanode `on`, or else the one with the longest log. Refused
+/// while the others may still go on without a command.
 pub fn recover(
     state: &ClusterState,
     partition: PartitionId,

@@ -2,10 +2,7 @@
 //! targets stay so far below the mark that no replica comes back.
 
 use super::{even::Spread, survey::Survey};
-use crate::{
-    level,
-    record::{MoveReason, Partition},
-};
+use crate::record::{MoveReason, Partition};
 use fusefs_types::{
     NodeId, ReplicaId,
     cluster::{Fill, NodeRecord, TAKES_PERCENT},
@@ -24,13 +21,13 @@ const TARGETS_MAX: usize = 16;
 
 impl<'a> Survey<'a> {
     /// The next moves, at most `most` with those that run. A metanode has a part in one at a time, because its
-    /// heartbeats tell the effect only afterwards.
+    /// heartbeats show the effect only afterwards.
     pub fn relief(&self, most: usize) -> Vec<Spread<'a>> {
         let mut nodes: Vec<&NodeRecord> = self.state.nodes().filter(|n| self.serves(n.id)).collect();
         nodes.sort_by_cached_key(|n| self.percent_with(n, 0));
         let (light, short) =
             nodes.split_at(nodes.partition_point(|n| self.percent_with(n, 0) < Fill::Closed.percent()));
-        let may_move = self.facts.relieves && self.state.level() >= level::GROWTH && !self.state.is_partly_zoned();
+        let may_move = self.facts.relieves && !self.state.is_partly_zoned();
         // The replicas of a metanode that is away may need the room.
         let is_away = |node: &NodeId| self.facts.nodes.contains_key(node) && !self.serves(*node);
         let may_need =

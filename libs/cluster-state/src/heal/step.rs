@@ -9,8 +9,8 @@ use fusefs_types::{
 };
 use std::collections::BTreeSet;
 
-/// How often a leader that is to go is asked to hand over to the new replica. Then any other will do.
-const HAND_OVERS_MAX: u32 = 3;
+/// How often a leader that is to go is asked to transfer leadership to the new replica. Then any other will do.
+const TRANSFERS_MAX: u32 = 3;
 
 /// What the leading master knows about a move besides the group's members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct MoveFacts {
     pub joined: bool,
     /// Why the new replica will not come: its metanode is silent, drained or refuses, or the replica stopped.
     pub given_up: Option<String>,
-    /// How often the group's leader was asked to hand over.
+    /// How often the group's leader was asked to transfer leadership.
     pub handed: u32,
     /// The new replica; None if the move has none.
     pub target: Option<Member>,
@@ -32,15 +32,15 @@ pub enum Step {
     Join,
     /// Order this change from the group's leader, for the members that this step was made from.
     Change(MemberChange),
-    /// Have the leader hand over, to this replica (0 = any that is fit).
-    HandOver(ReplicaId),
+    /// Have the leader transfer leadership to this replica (0 = any that is fit).
+    TransferLeader(ReplicaId),
     /// Look again later; why.
     Wait(&'static str),
     /// Log `FinishMove`.
     Finish,
     /// The new replica will not come; why. First `MemberChange::Settle`, and `AbandonMove` when [`settled`] says so.
     Abandon(String),
-    /// The group's members are others than the masters know: no order is safe.
+    /// The group's members differ from those that the masters know: no command is safe.
     Foreign,
 }
 
@@ -54,7 +54,7 @@ pub fn step(m: &Move, members: &[ReplicaId], now: &GroupMembers, f: &MoveFacts) 
     let both: BTreeSet<ReplicaId> = before.iter().copied().chain(new).collect();
     let after: BTreeSet<ReplicaId> = both.iter().copied().filter(|r| Some(*r) != old).collect();
     let Some(voters) = now.voters.last().map(|v| set(v)) else { return Step::Foreign };
-    // A leader that was cut off may not know the newest members.
+    // A leader that was partitioned may not know the newest members.
     if !now.voters.iter().all(|v| majority(&set(v), &now.heard)) {
         return Step::Wait("its leader does not reach most of the others");
     }
@@ -74,7 +74,7 @@ pub fn step(m: &Move, members: &[ReplicaId], now: &GroupMembers, f: &MoveFacts) 
         if let Some(step) = bring(new, now, f) {
             return step;
         }
-        // With one vote for each, the old replica can hand over, and the log is never on the new one alone.
+        // With one vote for each, the old replica can transfer leadership, and the log is never on the new one alone.
         if old.is_some() && before.len() == 1 {
             return if majority(&both, &now.heard) { change_to(&both, now, f) } else { Step::Wait(UNHEARD) };
         }
@@ -110,24 +110,25 @@ fn bring(new: ReplicaId, now: &GroupMembers, f: &MoveFacts) -> Option<Step> {
     }
 }
 
-/// Whether a move that was given up may be forgotten. Since `Settle` was ordered for the members at `asked`, the leader
-/// of the group has written the masters' members into its log again, without learners. So an order to add the new
-/// replica comes too late, whichever master sent it.
+/// Whether a move that was given up may be forgotten. Since `Settle` was requested for the members at `asked`, the
+/// leader of the group has written the masters' members into its log again, without learners. So a command to add the
+/// new replica comes too late, whichever master sent it.
 pub fn settled(asked: MembersAt, members: &[ReplicaId], now: &GroupMembers) -> bool {
     let newer = (now.at.term, now.at.index) > (asked.term, asked.index);
     let same = now.voters.len() == 1 && now.voters.iter().all(|v| set(v) == set(members));
     now.settled && newer && same && now.learners.is_empty()
 }
 
-/// The order for these voters. A leader that is not among them hands over first: if it stopped with the only copy of
-/// that change, its log would be the longest, and the others might not be enough to elect without its vote.
+/// The command for these voters. A leader that is not among them transfers leadership first: if it stopped with the
+/// only copy of that change, its log would be the longest, and the others might not be enough to elect without its
+/// vote.
 fn change_to(voters: &BTreeSet<ReplicaId>, now: &GroupMembers, f: &MoveFacts) -> Step {
     if voters.contains(&now.leader) {
         return Step::Change(MemberChange::Voters(voters.iter().copied().collect()));
     }
     let votes = |m: &&Member| now.voters.iter().any(|v| v.contains(&m.replica));
-    let new = f.target.as_ref().filter(votes).filter(|_| f.handed < HAND_OVERS_MAX);
-    Step::HandOver(new.map_or(ReplicaId(0), |m| m.replica))
+    let new = f.target.as_ref().filter(votes).filter(|_| f.handed < TRANSFERS_MAX);
+    Step::TransferLeader(new.map_or(ReplicaId(0), |m| m.replica))
 }
 
 fn set(replicas: &[ReplicaId]) -> BTreeSet<ReplicaId> {

@@ -42,8 +42,8 @@ pub(super) struct Need<'a> {
     pub old: ReplicaId,
     /// A new one comes.
     pub comes: bool,
-    /// Operators are told when it cannot begin. They are not if they have left the number of replicas to the masters,
-    /// and run fewer metanodes.
+    /// Operators are notified when it cannot begin. They are not if they have left the number of replicas to the
+    /// masters, and run fewer metanodes.
     pub told: bool,
 }
 
@@ -96,7 +96,7 @@ impl<'a> Survey<'a> {
         !away.is_empty() && away.len() >= living.len()
     }
 
-    /// Replicas that may still be lost before a partition stops. None: it has stopped, or has no leader, and no order
+    /// Replicas that may still be lost before a partition stops. None: it has stopped, or has no leader, and no command
     /// could change its members.
     fn spare(&self, p: &Partition) -> Option<usize> {
         let well = p.members.iter().filter(|(replica, _)| !self.facts.unwell.contains_key(replica)).count();
@@ -120,7 +120,7 @@ impl<'a> Survey<'a> {
         self.running().into_iter().filter(|m| !m.why.spreads()).collect()
     }
 
-    /// Partitions of which nothing is to be repaired, and whose metanodes know all orders of moves.
+    /// Partitions of which nothing is to be repaired, and whose metanodes know all commands of moves.
     pub fn free_to_move(&self) -> Vec<&'a Partition> {
         let ready = self.state.volumes().filter(|v| v.state == VolumeState::Ready);
         let partitions = ready.flat_map(|v| &v.partitions).filter_map(|id| self.state.partition(*id));
@@ -131,10 +131,9 @@ impl<'a> Survey<'a> {
         partitions.filter(rests).collect()
     }
 
-    /// Whether a metanode lives, knows the orders of moves, and is to keep what it has.
+    /// Whether a metanode lives, and is to keep what it has.
     pub fn serves(&self, node: NodeId) -> bool {
-        let lives = self.heard(node).is_some_and(|n| n.moves);
-        lives && self.state.duty(node).is_none()
+        self.heard(node).is_some() && self.state.duty(node).is_none()
     }
 
     /// What the partitions of a volume need. One that moves already or has stopped is left alone.
@@ -214,11 +213,6 @@ impl<'a> Survey<'a> {
     /// Whether a move could begin, now or when other moves are done; else why not.
     pub fn possible(&self, n: &Need<'_>) -> Result<(), String> {
         let p = n.partition;
-        let old_version = |(_, node): &&(ReplicaId, NodeId)| self.heard(*node).is_some_and(|n| !n.moves);
-        if let Some((_, node)) = p.members.iter().find(old_version) {
-            let addr = self.state.node(*node).map_or("", |n| n.addr.as_str());
-            return Err(format!("the replicas of partition {} cannot move before metanode {addr} is upgraded", p.id));
-        }
         let lone = self.lone(p) == Some(n.old);
         if n.old != ReplicaId(0) && !lone && self.facts.differ.contains(&p.id) {
             return Err(format!(
@@ -244,7 +238,7 @@ impl<'a> Survey<'a> {
 
     /// Whether a metanode could take a new replica of a partition.
     pub fn fits(&self, p: &Partition, node: &NodeRecord) -> bool {
-        let Some(facts) = self.heard(node.id).filter(|n| n.moves && !n.full) else { return false };
+        let Some(facts) = self.heard(node.id).filter(|n| !n.full) else { return false };
         let Some((_, level)) = self.facts.led.get(&p.id) else { return false };
         let needed = facts.memory_used.saturating_add(self.memory(p));
         let room = node.memory == 0 || needed <= node.memory / 10 * MEMORY_TENTHS;

@@ -31,7 +31,7 @@ fn no_needed_object_is_deleted_and_none_is_left() {
 }
 
 #[test]
-fn planted_bugs_are_caught() {
+fn injected_bugs_are_caught() {
     for bug in [Bug::NoFloor, Bug::NoHorizon, Bug::DropBeforeCatalog, Bug::OldStamps, Bug::ReapAll, Bug::NoReap] {
         assert!((0..SEEDS).any(|seed| run(seed, Some(bug)).is_err()), "{bug:?} went unnoticed");
     }

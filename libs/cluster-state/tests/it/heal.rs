@@ -1,9 +1,9 @@
-//! The model of moves: the masters' real state, plan and steps, with small raft groups on metanodes that fail. Orders
+//! The model of moves: the masters' real state, plan and steps, with small raft groups on metanodes that fail. Commands
 //! arrive at once, late, twice or never, also those of masters that do not lead any more. A leading master may act on
-//! what it was told about members a while ago.
+//! what it learned about members a while ago.
 //!
 //! Judged: no committed entry is lost, each group always has enough disks to go on, and once faults stop the masters
-//! bring everything in order, whatever orders still come.
+//! bring everything in order, whatever commands still come.
 
 mod group;
 
@@ -32,9 +32,9 @@ const PASSES_MAX: usize = 200;
 
 /// Bugs of servers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Planted {
-    /// Groups' leaders do not compare the place in the log that an order names.
-    late_orders: bool,
+struct Injected {
+    /// Groups' leaders do not compare the log position that a command names.
+    late_commands: bool,
     /// A move is abandoned before the group's leader has dropped the learners.
     no_settle: bool,
     /// The plan does not know which replicas are still to be destroyed.
@@ -43,7 +43,7 @@ struct Planted {
     no_tombstone: bool,
 }
 
-/// An order on its way. It may arrive at any time, and more than once.
+/// A command in flight. It may arrive at any time, and more than once.
 #[derive(Clone, Debug)]
 enum Order {
     Join(Move),
@@ -77,11 +77,11 @@ enum Act {
     Plan(bool),
     /// Another master leads.
     Master,
-    /// The master asks for the members of a group.
+    /// The master queries the members of a group.
     Ask(u8),
-    /// It acts on what it was told; true = it still waits for a target that is away.
+    /// It acts on the reply; true = it still waits for a target that is away.
     Advance(u8, bool),
-    /// An order arrives, by its age.
+    /// A command arrives, by its age.
     Deliver(u8),
     Destroy,
     /// The master takes a whole step, in which no message is late.
@@ -97,15 +97,15 @@ struct World {
     destroyed: BTreeSet<ReplicaId>,
     orders: Vec<Order>,
     memory: Memory,
-    planted: Planted,
+    injected: Injected,
     /// Replicas may also move to be spread.
     calm: bool,
 }
 
 impl World {
-    fn new(partitions: u32, planted: Planted) -> World {
+    fn new(partitions: u32, injected: Injected) -> World {
         let state = cluster(u128::from(NODES), partitions, 3);
-        let group = |p: &Partition| (p.id, Group::new(&p.members, planted.late_orders));
+        let group = |p: &Partition| (p.id, Group::new(&p.members, injected.late_commands));
         World {
             groups: state.partitions().map(group).collect(),
             up: state.nodes().map(|n| n.id).collect(),
@@ -114,7 +114,7 @@ impl World {
             orders: Vec::new(),
             memory: Memory::default(),
             state,
-            planted,
+            injected,
             calm: false,
         }
     }
@@ -159,7 +159,7 @@ impl World {
             false if late => GRACE_MS,
             false => SILENT_MS + 1,
         };
-        let node = |id| (id, NodeFacts { silent_ms: silent_ms(&id), moves: true, ..NodeFacts::default() });
+        let node = |id| (id, NodeFacts { silent_ms: silent_ms(&id), ..NodeFacts::default() });
         let members = self.state.partitions().flat_map(|p| p.members.iter());
         let led = self.state.partitions().filter(|p| self.members(p.id).is_some());
         HealFacts {
@@ -172,7 +172,7 @@ impl World {
     }
 
     fn plan(&mut self, late: bool) {
-        if self.planted.no_doomed {
+        if self.injected.no_doomed {
             let doomed = self.state.doomed().map(|(replica, _)| replica).collect();
             log(&mut self.state, ClusterCommand::ReplicasDestroyed(doomed));
         }
@@ -229,20 +229,20 @@ impl World {
                 }
             }
             Step::Change(change) => self.orders.push(Order::Change(p, now.at, change)),
-            Step::HandOver(to) => {
+            Step::TransferLeader(to) => {
                 *self.memory.handed.entry(p).or_default() += 1;
-                self.groups.get_mut(&p).unwrap().hand_over(now.leader, to, &self.up);
+                self.groups.get_mut(&p).unwrap().transfer_leader(now.leader, to, &self.up);
             }
             Step::Finish => {
                 let finish = FinishMove { partition: p, old: m.old, new: m.new, redundancy: String::new() };
                 log(&mut self.state, ClusterCommand::FinishMove(finish));
-                if self.planted.no_tombstone {
+                if self.injected.no_tombstone {
                     log(&mut self.state, ClusterCommand::ReplicasDestroyed(vec![m.old]));
                 }
             }
             Step::Abandon(_) => {
                 let asked = *self.memory.dropping.entry(p).or_insert(now.at);
-                if self.planted.no_settle || heal::settled(asked, members, now) {
+                if self.injected.no_settle || heal::settled(asked, members, now) {
                     let abandon = AbandonMove { partition: p, old: m.old, new: m.new };
                     log(&mut self.state, ClusterCommand::AbandonMove(abandon));
                 } else {
@@ -253,7 +253,7 @@ impl World {
         }
     }
 
-    /// Whether the metanode has the new replica now; None: it does not answer.
+    /// Whether the metanode has the new replica now; None: it does not respond.
     fn join(&mut self, m: &Move) -> Option<bool> {
         let replicas = &mut self.groups.get_mut(&m.partition)?.replicas;
         if !self.up.contains(&m.to) || replicas.contains_key(&m.new) {
@@ -381,7 +381,7 @@ impl World {
         })
     }
 
-    /// Faults stop, and a new master brings everything in order. Then all orders that were ever sent arrive again.
+    /// Faults stop, and a new master brings everything in order. Then all commands that were ever sent arrive again.
     fn end(mut self) {
         self.up = self.durable();
         for node in self.up.clone() {
@@ -404,8 +404,8 @@ impl World {
     }
 }
 
-fn run(partitions: u32, planted: Planted, acts: &[Act]) {
-    play(World::new(partitions, planted), acts);
+fn run(partitions: u32, injected: Injected, acts: &[Act]) {
+    play(World::new(partitions, injected), acts);
 }
 
 fn play(mut world: World, acts: &[Act]) {
@@ -438,12 +438,12 @@ proptest! {
 
     #[test]
     fn moves_end_well_whatever_fails(acts in vec(acts(), 0..120)) {
-        run(2, Planted::default(), &acts);
+        run(2, Injected::default(), &acts);
     }
 
     #[test]
     fn moves_that_spread_replicas_end_well_too(acts in vec(acts(), 0..120)) {
-        play(World::new(2, Planted::default()).over_zones(), &acts);
+        play(World::new(2, Injected::default()).over_zones(), &acts);
     }
 }
 
@@ -473,7 +473,7 @@ fn every_short_history_within_a_move_ends_well() {
             explore(&next, depth - 1);
         }
     }
-    let mut world = World::new(1, Planted::default());
+    let mut world = World::new(1, Injected::default());
     DRAIN.iter().for_each(|act| world.act(*act));
     for _ in 0..STEPS {
         assert_eq!(world.state.moves().count(), 1);
@@ -484,20 +484,20 @@ fn every_short_history_within_a_move_ends_well() {
 }
 
 /// A history that ends well, and does not with the bug.
-fn is_noticed(planted: Planted, acts: &[Act]) {
-    run(1, Planted::default(), acts);
-    assert!(std::panic::catch_unwind(|| run(1, planted, acts)).is_err(), "{planted:?} was not noticed");
+fn is_noticed(injected: Injected, acts: &[Act]) {
+    run(1, Injected::default(), acts);
+    assert!(std::panic::catch_unwind(|| run(1, injected, acts)).is_err(), "{injected:?} was not noticed");
 }
 
 #[test]
-fn planted_bugs_are_noticed() {
+fn injected_bugs_are_noticed() {
     // The target dies when it is a learner.
     let died = [&DRAIN[..], &[Act::Work(0), Act::Work(0), Act::Down(3)], &[Act::Work(0); 3]].concat();
-    is_noticed(Planted { late_orders: true, ..Planted::default() }, &died);
-    is_noticed(Planted { no_settle: true, ..Planted::default() }, &died);
+    is_noticed(Injected { late_commands: true, ..Injected::default() }, &died);
+    is_noticed(Injected { no_settle: true, ..Injected::default() }, &died);
     let moved = [&DRAIN[..], &[Act::Work(0); STEPS]].concat();
-    is_noticed(Planted { no_tombstone: true, ..Planted::default() }, &moved);
+    is_noticed(Injected { no_tombstone: true, ..Injected::default() }, &moved);
     // Metanode 1 could take a replica again, but has not destroyed the old one yet.
     let back = [&moved[..], &[Act::Drain(0, false), Act::Drain(1, true), Act::Plan(false)]].concat();
-    is_noticed(Planted { no_doomed: true, ..Planted::default() }, &back);
+    is_noticed(Injected { no_doomed: true, ..Injected::default() }, &back);
 }

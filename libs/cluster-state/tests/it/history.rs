@@ -57,7 +57,7 @@ enum Gen {
     Revoke(u64),
     Trash(Index, u64),
     EvictAfter(Index, u64),
-    Lapse(Index),
+    Expire(Index),
     Sts(Index, bool),
 }
 
@@ -112,7 +112,7 @@ fn gen_command() -> impl Strategy<Value = Gen> {
             .prop_map(|(id, role, volume, life_s)| Gen::Token { id, role, volume, life_s }),
         1 => (0..9u64).prop_map(Gen::Revoke),
         1 => (ix(), 0..60u64).prop_map(|(v, seconds)| Gen::EvictAfter(v, seconds)),
-        1 => ix().prop_map(Gen::Lapse),
+        1 => ix().prop_map(Gen::Expire),
         1 => (ix(), 0..3u64).prop_map(|(v, seconds)| Gen::Trash(v, seconds)),
         1 => (ix(), any::<bool>()).prop_map(|(i, on)| Gen::Sts(i, on)),
     ]
@@ -143,7 +143,7 @@ fn store(name: &str, id: u32) -> StoreRecord {
         prefix: String::new(),
         path_style: false,
         credential: String::new(),
-        probe: vec![ProbeCheck { name: "write".into(), ok: true, required: true, detail: "ok".into() }],
+        probe: vec![ProbeCheck { name: "write".into(), ok: true, required: true, detail: "ok".into(), fault: None }],
     }
 }
 
@@ -177,9 +177,7 @@ fn commands(s: &ClusterState, g: &Gen, at_ns: u64) -> Vec<ClusterCommand> {
     let session = |i: &Index| pick(s.sessions().map(|x| x.id), i);
     let node_of = |i: &Index| pick(s.nodes().map(|n| n.id), i);
     vec![match g {
-        Gen::Node(id, moved) if s.level() > 1 && s.node(NodeId(*id)).is_some() => {
-            ClusterCommand::UpdateNode(node(*id, *moved))
-        }
+        Gen::Node(id, moved) if s.node(NodeId(*id)).is_some() => ClusterCommand::UpdateNode(node(*id, *moved)),
         Gen::Node(id, moved) => ClusterCommand::RegisterNode(node(*id, *moved)),
         Gen::Store(n) => {
             let Ok(ClusterOutcome::Store(next)) = s.clone().apply(&ClusterCommand::ReserveStore) else {
@@ -336,7 +334,7 @@ fn commands(s: &ClusterState, g: &Gen, at_ns: u64) -> Vec<ClusterCommand> {
         }
         Gen::Revoke(id) => ClusterCommand::RevokeToken(*id),
         Gen::EvictAfter(v, seconds) => ClusterCommand::SetEvictAfter((volume(v), *seconds)),
-        Gen::Lapse(i) => ClusterCommand::LapseSession((session(i), 5)),
+        Gen::Expire(i) => ClusterCommand::ExpireSession((session(i), 5)),
         Gen::Trash(v, seconds) => ClusterCommand::SetTrash((volume(v), *seconds)),
         Gen::Sts(i, on) => {
             let sts = on.then(|| StoreSts { endpoint: String::new(), role: "r".into() });
@@ -405,10 +403,6 @@ fn check_moves(s: &ClusterState) {
     }
     assert!(s.moves().all(|m| s.partition(m.partition).is_some()), "a move without its partition");
     assert!(s.doomed().all(|(_, d)| s.node(d.node).is_some()), "a replica to destroy on an unknown metanode");
-    assert!(s.level() > 1 || s.moves().next().is_none());
-    assert!(s.level() > 2 || s.nodes().all(|n| s.zone(n.id).is_empty()));
-    assert!(s.level() > 4 || s.tokens().next().is_none());
-    assert!(s.level() > 5 || s.stores().all(|x| s.sts(x.id).is_none()));
 }
 
 /// A volume for one node is with one node, one node writes where one may, and a publication that is being withdrawn
@@ -490,7 +484,7 @@ fn check_step(
                 command,
                 ClusterCommand::EndSession(_)
                     | ClusterCommand::SessionEnded(_)
-                    | ClusterCommand::LapseSession(_)
+                    | ClusterCommand::ExpireSession(_)
                     | ClusterCommand::DeleteVolume(_)
                     | ClusterCommand::Unpublish(_)
             );
@@ -538,7 +532,7 @@ fn run(gens: &[Gen]) {
             }
             if let (ClusterCommand::RemoveNode(node), Ok(_)) = (&command, &applied) {
                 let stays = before.node(*node).is_some() && before.duty(*node) != Some(Duty::Leaving);
-                assert!(!stays || before.level() < LEVEL, "a metanode was removed that was to stay");
+                assert!(!stays, "a metanode was removed that was to stay");
                 seen.destroyed.extend(before.doomed().filter(|(_, d)| d.node == *node).map(|(r, _)| r));
             }
             if let Ok(ClusterOutcome::Generation(g)) = applied {
@@ -607,8 +601,8 @@ proptest! {
 fn newer_snapshots_ask_for_an_upgrade() {
     let mut bytes = Vec::new();
     ClusterState::new().write_to(&mut bytes).unwrap();
-    bytes[4] = 13;
-    assert!(matches!(ClusterState::read_from(&mut &bytes[..]), Err(SnapshotError::UpgradeNeeded(13))));
+    bytes[4] = 14;
+    assert!(matches!(ClusterState::read_from(&mut &bytes[..]), Err(SnapshotError::UpgradeNeeded(14))));
 }
 
 /// The format on disk: a change of these numbers is a new version, not an edit.
@@ -656,5 +650,5 @@ fn the_format_is_pinned() {
     assert_eq!((bytes.len(), s.digest()), (SNAPSHOT_BYTES, SNAPSHOT_DIGEST));
 }
 
-const SNAPSHOT_BYTES: usize = 571;
-const SNAPSHOT_DIGEST: u64 = 14377813021985723600;
+const SNAPSHOT_BYTES: usize = 659;
+const SNAPSHOT_DIGEST: u64 = 71931886230805665;

@@ -177,16 +177,11 @@ fn a_volume_should_have_the_replicas_that_were_wished_or_promised_or_it_was_made
 }
 
 #[test]
-fn the_first_level_has_no_moves_and_levels_never_fall() {
+fn levels_never_fall() {
     let mut s = ClusterState::new();
-    log(&mut s, ClusterCommand::RegisterNode(node(1)));
-    let (raise, drain) = (ClusterCommand::SetLevel(2), ClusterCommand::SetDuty((NodeId(1), Some(Duty::Drained))));
-    assert_eq!((raise.level(), drain.level(), s.level()), (1, 2, 1));
-    assert_eq!(s.apply(&drain).unwrap_err().error, FsError::UpgradeNeeded);
-    log(&mut s, raise);
-    log(&mut s, drain);
+    log(&mut s, ClusterCommand::SetLevel(LEVEL));
     log(&mut s, ClusterCommand::SetLevel(1));
-    assert_eq!(s.level(), 2);
+    assert_eq!(s.level(), LEVEL);
     let newer = ClusterCommand::SetLevel(LEVEL + 1).encode();
     assert!(ClusterCommand::decode(&newer).is_err(), "commands that are not known may follow");
 }
@@ -197,8 +192,7 @@ fn written(s: &ClusterState) -> Vec<u8> {
     bytes
 }
 
-/// The formats of level 2: a change here is a new version, not an edit. Those of the first level are pinned in
-/// `history.rs`.
+/// A change here is a new version, not an edit.
 #[test]
 fn the_formats_of_moves_are_pinned() {
     let (partition, old, to) = (PartitionId(1), ReplicaId(2), NodeId(3));
@@ -213,31 +207,25 @@ fn the_formats_of_moves_are_pinned() {
 
     let mut s = ClusterState::new();
     log(&mut s, ClusterCommand::RegisterNode(node(1)));
-    let first = written(&s);
-    log(&mut s, ClusterCommand::SetLevel(2));
+    log(&mut s, ClusterCommand::SetLevel(fusefs_cluster_state::level::FLOOR));
     log(&mut s, ClusterCommand::SetDuty((NodeId(1), Some(Duty::Leaving))));
-    let second = written(&s);
-    let body = |snapshot: &[u8]| snapshot[13..snapshot.len() - 4].to_vec();
-    let mut want = body(&first);
-    want.extend([0, 0, 0, 0]); // no default store
-    let level = 13 + want.len();
-    want.extend([2, 0, 0, 0]);
+    let snapshot = written(&s);
+    let mut want = fusefs_cluster_state::level::FLOOR.to_le_bytes().to_vec();
     want.extend([0, 0, 0, 0]); // no moves
     want.extend([1, 0, 0, 0]); // duties
     want.extend(1u128.to_le_bytes());
     want.push(2);
     want.extend([0, 0, 0, 0]); // no wishes
-    assert_eq!((first[4], second[4], body(&second)), (2, 4, want));
-    assert_eq!(ClusterState::read_from(&mut &second[..]).unwrap(), s);
+    let level = snapshot.windows(want.len()).position(|bytes| bytes == want).unwrap();
+    assert_eq!(ClusterState::read_from(&mut &snapshot[..]).unwrap(), s);
 
-    let mut newer = second[..second.len() - 4].to_vec();
+    let mut newer = snapshot[..snapshot.len() - 4].to_vec();
     newer[level] = LEVEL as u8 + 1;
     let crc = crc32c::crc32c(&newer);
     newer.extend_from_slice(&crc.to_le_bytes());
     assert!(matches!(ClusterState::read_from(&mut &newer[..]), Err(SnapshotError::LevelUnknown(l)) if l == LEVEL + 1));
 }
 
-/// The same for level 3.
 #[test]
 fn the_formats_of_zones_are_pinned() {
     let zone = |name: &str| ClusterCommand::SetZone((NodeId(1), name.into()));
@@ -248,27 +236,14 @@ fn the_formats_of_zones_are_pinned() {
     let (partition, old, to) = (PartitionId(1), ReplicaId(2), NodeId(3));
     let start = |why| ClusterCommand::StartMove(StartMove { partition, old, to, why, at_ns: 4 });
     let reasons = [MoveReason::Asked, MoveReason::Apart, MoveReason::Balance].map(start);
-    let level_and_reason = reasons.map(|c| (c.level(), c.encode()[2 + 8 + 8 + 16]));
-    assert_eq!(level_and_reason, [(2, 5), (3, 6), (3, 7)]);
+    assert_eq!(reasons.map(|c| c.encode()[2 + 8 + 8 + 16]), [5, 6, 7]);
 
     let mut s = ClusterState::new();
     log(&mut s, ClusterCommand::RegisterNode(node(1)));
-    log(&mut s, ClusterCommand::SetLevel(2));
-    assert_eq!(s.apply(&zone("ab")).unwrap_err().error, FsError::UpgradeNeeded);
-    let second = written(&s);
-    log(&mut s, ClusterCommand::SetLevel(3));
     log(&mut s, zone("ab"));
-    let third = written(&s);
-    let body = |snapshot: &[u8]| snapshot[13..snapshot.len() - 4].to_vec();
-    let mut want = body(&second);
-    let level = want.len() - 16; // before moves, duties and wishes, which are empty
-    want[level] = 3;
-    want.extend([1, 0, 0, 0]);
-    want.extend(1u128.to_le_bytes());
-    want.extend([2, 0, 0, 0, b'a', b'b']);
-    assert_eq!((second[4], third[4], body(&third)), (4, 5, want));
-    assert_eq!(ClusterState::read_from(&mut &third[..]).unwrap(), s);
-    assert_eq!(ClusterState::read_from(&mut &second[..]).unwrap().level(), 2);
+    let (snapshot, want) = (written(&s), [&[1, 0, 0, 0][..], &want[2..]].concat());
+    assert!(snapshot.windows(want.len()).any(|bytes| bytes == want));
+    assert_eq!(ClusterState::read_from(&mut &snapshot[..]).unwrap(), s);
     log(&mut s, zone(""));
     assert_eq!((s.zone(NodeId(1)), s.is_zoned()), ("", false));
     assert_eq!(s.apply(&zone(&"z".repeat(254))).unwrap_err().error, FsError::Invalid);

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const GRACE_MS: u64 = 600_000;
 const NOTHING: [(u64, u64, u128, MoveReason); 0] = [];
-const WELL: NodeFacts = NodeFacts { silent_ms: 0, moves: true, full: false, memory_used: 0, leaders: 0 };
+const WELL: NodeFacts = NodeFacts { silent_ms: 0, full: false, memory_used: 0, leaders: 0 };
 
 /// All metanodes live, and all partitions have leaders.
 fn well(s: &ClusterState) -> HealFacts {
@@ -209,7 +209,6 @@ fn a_target_lives_and_has_room_and_knows_all_that_it_needs() {
     assert_eq!(target(&well(&s)), Some(4));
     for unfit in [
         NodeFacts { silent_ms: 5_000, ..WELL },
-        NodeFacts { moves: false, ..WELL },
         NodeFacts { full: true, ..WELL },
         NodeFacts { memory_used: 700, ..WELL },
     ] {
@@ -221,10 +220,6 @@ fn a_target_lives_and_has_room_and_knows_all_that_it_needs() {
     let mut newer = well(&s);
     newer.led.insert(PartitionId(1), (0, 2));
     assert_eq!(target(&newer), None, "no binary knows the partition's level");
-    let mut earlier = well(&s);
-    earlier.nodes.insert(NodeId(2), NodeFacts { moves: false, ..WELL });
-    let waits = plan(&s, &earlier, 4);
-    assert!(waits.start.is_empty() && waits.wishes[&VOLUME].contains("h2:7000 is upgraded"), "{waits:?}");
 }
 
 #[test]
@@ -289,7 +284,7 @@ fn steps_follow_from_the_members() {
     assert_eq!(next(1, 4, &[&[2, 3, 4]], &[], all, true), Step::Finish, "its new replica votes already");
     assert_eq!(next(1, 4, &[&[2, 3, 4]], &[7], all, false), Step::Change(MemberChange::Settle));
     assert_eq!(next(1, 4, &[&[1, 2, 3]], &[4], all, true), Step::Abandon("away".into()));
-    assert_eq!(next(2, 4, &[&[1, 2, 3]], &[4], all, false), Step::HandOver(ReplicaId(0)), "the leader is to go");
+    assert_eq!(next(2, 4, &[&[1, 2, 3]], &[4], all, false), Step::TransferLeader(ReplicaId(0)), "the leader is to go");
     assert_eq!(next(1, 4, &[&[1, 2, 7]], &[], all, false), Step::Foreign);
     assert!(matches!(next(1, 4, &[&[1, 2, 3]], &[4], &[2], false), Step::Wait(_)), "an old leader may say so");
     // 1 goes, no replica comes, and 3 is away: 2 alone would be no majority.

@@ -10,7 +10,6 @@ fn a_linked_source_is_in_checkpoint_and_catalog_until_it_is_removed() {
     let memory = s.store(StoreId(1)).unwrap().clone();
     let place = StoreRecord { name: "lake".into(), kind: StoreKind::S3, bucket: "b".into(), ..memory };
     let add = ClusterCommand::Source(SourceCommand::Add(SourceRecord { place, sts: None, is_anonymous: true }));
-    assert_eq!(s.apply(&add).unwrap_err().error, FsError::UpgradeNeeded);
     log(&mut s, ClusterCommand::SetLevel(LEVEL));
     log(&mut s, add);
     log(&mut s, ClusterCommand::Source(SourceCommand::Link(("lake".into(), VOLUME))));

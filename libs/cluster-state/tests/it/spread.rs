@@ -1,4 +1,4 @@
-//! Moves and hand-overs that repair nothing: they spread replicas and leaders, come to an end, and never go back.
+//! Moves and leadership transfers that repair nothing: they spread replicas and leaders, end, and never go back.
 
 use crate::fixture::{VOLUME, cluster, log, node};
 use fusefs_cluster_state::{
@@ -16,7 +16,7 @@ use proptest::{collection::vec, prelude::*};
 use std::collections::{BTreeMap, BTreeSet};
 
 const MIB: u64 = 1 << 20;
-const WELL: NodeFacts = NodeFacts { silent_ms: 0, moves: true, full: false, memory_used: 0, leaders: 0 };
+const WELL: NodeFacts = NodeFacts { silent_ms: 0, full: false, memory_used: 0, leaders: 0 };
 
 /// All has been well for long, and partitions are empty.
 fn calm(s: &ClusterState) -> HealFacts {
@@ -125,9 +125,6 @@ fn nothing_is_spread_while_anything_else_is_to_be_done() {
     log(&mut drained, ClusterCommand::SetDuty((NodeId(2), Some(Duty::Drained))));
     let start = heal::plan(&drained, 9, &facts, &HealSettings { grace_ms: 600_000, moves_max: 4 }).start;
     assert!(!start.is_empty() && start.iter().all(|m| m.why == MoveReason::Drain), "{start:?}");
-    let mut earlier = cluster(5, 2, 3);
-    log(&mut earlier, ClusterCommand::RegisterNode(NodeRecord { host: "h1".into(), ..node(3) }));
-    assert_eq!(next(&earlier, &facts), None, "not all masters know these moves");
 }
 
 #[test]
@@ -200,11 +197,11 @@ fn led(s: &ClusterState, facts: &HealFacts) -> Vec<usize> {
     s.nodes().map(|n| leads(n.id)).collect()
 }
 
-/// Leaders hand over until all is even. Returns how many did.
+/// Leaders transfer leadership until all is even. Returns how many did.
 fn spread_leaders(s: &ClusterState, facts: &mut HealFacts) -> usize {
     let mut seen = BTreeSet::new();
     for n in 0.. {
-        let Some(LeaderMove { partition, from, to }) = heal::hand_over(s, facts) else { return n };
+        let Some(LeaderMove { partition, from, to }) = heal::transfer_leader(s, facts) else { return n };
         assert!(seen.insert(facts.leaders.clone()), "for ever: {partition} from {from} to {to}");
         assert_eq!(facts.leaders.insert(partition, to), Some(from));
     }
@@ -247,23 +244,21 @@ fn leaders_are_spread_over_zones_and_hosts_where_metanodes_stay_as_even() {
 
 /// Checks: SEMANTICS placement.
 #[test]
-fn no_leader_hands_over_to_an_unfit_metanode() {
+fn no_leader_transfers_leadership_to_an_unfit_metanode() {
     let mut s = roomy(3, 9, 3);
     let facts = HealFacts { leaders: leaders(&s, &[3]), ..calm(&s) };
-    assert!(heal::hand_over(&s, &facts).is_some());
-    for unfit in
-        [NodeFacts { silent_ms: 5_000, ..WELL }, NodeFacts { moves: false, ..WELL }, NodeFacts { full: true, ..WELL }]
-    {
+    assert!(heal::transfer_leader(&s, &facts).is_some());
+    for unfit in [NodeFacts { silent_ms: 5_000, ..WELL }, NodeFacts { full: true, ..WELL }] {
         let mut facts = facts.clone();
         facts.nodes.insert(NodeId(3), unfit);
-        let to = heal::hand_over(&s, &facts).map(|m| m.to);
+        let to = heal::transfer_leader(&s, &facts).map(|m| m.to);
         let there = |r: ReplicaId| s.partitions().any(|p| p.members.contains(&(r, NodeId(3))));
         assert!(!to.is_some_and(there), "{unfit:?}: {to:?}");
     }
     let leads_on = s.partitions().map(|p| p.id).collect();
-    assert_eq!(heal::hand_over(&s, &HealFacts { leads_on, ..facts.clone() }), None);
+    assert_eq!(heal::transfer_leader(&s, &HealFacts { leads_on, ..facts.clone() }), None);
     log(&mut s, ClusterCommand::SetDuty((NodeId(3), Some(Duty::Drained))));
-    assert_eq!(heal::hand_over(&s, &facts), None);
+    assert_eq!(heal::transfer_leader(&s, &facts), None);
 }
 
 proptest! {

@@ -236,22 +236,20 @@ fn one_writer_among_many_nodes() {
 }
 
 #[test]
-fn snapshots_of_version_1_are_read() {
-    let mut s = with_nodes();
-    let mut bytes = Vec::new();
-    s.write_to(&mut bytes).unwrap();
-    assert_eq!(ClusterState::read_from(&mut &bytes[..]).unwrap(), s);
-    s = ready();
-    bytes.clear();
-    s.write_to(&mut bytes).unwrap();
-    // Version 1 ends before the two maps, which are empty here (4 bytes each).
-    let mut old = bytes[..bytes.len() - 12].to_vec();
-    old[4] = 1;
-    let length = (old.len() - 13) as u64;
-    old[5..13].copy_from_slice(&length.to_le_bytes());
-    let crc = crc32c::crc32c(&old);
-    old.extend_from_slice(&crc.to_le_bytes());
-    assert_eq!(ClusterState::read_from(&mut &old[..]).unwrap(), s);
+fn snapshots_of_earlier_versions_are_read() {
+    let (s, mut newest) = (ready(), Vec::new());
+    s.write_to(&mut newest).unwrap();
+    for version in 1..newest[4] {
+        let added = fusefs_cluster_state::added_after(version);
+        let whole = [&newest[..newest.len() - 4], &fusefs_cluster_state::added_after(newest[4])].concat();
+        let mut old = whole.strip_suffix(&added[..]).unwrap().to_vec();
+        old[4] = version;
+        let length = (old.len() - 13) as u64;
+        old[5..13].copy_from_slice(&length.to_le_bytes());
+        let crc = crc32c::crc32c(&old);
+        old.extend_from_slice(&crc.to_le_bytes());
+        assert_eq!(ClusterState::read_from(&mut &old[..]).unwrap(), s, "version {version}");
+    }
 }
 
 #[test]
@@ -295,19 +293,18 @@ fn a_store_is_removed_when_nothing_needs_it() {
 }
 
 #[test]
-fn a_default_store_is_a_newer_snapshot_and_none_is_the_old_one() {
+fn the_default_store_is_in_the_snapshot() {
     let mut s = ready();
     let written = |s: &ClusterState| {
         let mut bytes = Vec::new();
         s.write_to(&mut bytes).unwrap();
         bytes
     };
-    assert_eq!(written(&s)[4], 2);
     let second = second_store(&mut s);
     assert_eq!(s.apply(&ClusterCommand::SetDefaultStore(StoreId(9))).unwrap_err().error, FsError::NotFound);
     s.apply(&ClusterCommand::SetDefaultStore(second)).unwrap();
     let bytes = written(&s);
-    assert_eq!((bytes[4], ClusterState::read_from(&mut &bytes[..]).unwrap()), (3, s));
+    assert_eq!(ClusterState::read_from(&mut &bytes[..]).unwrap(), s);
 }
 
 #[test]

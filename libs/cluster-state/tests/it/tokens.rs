@@ -1,9 +1,9 @@
 //! Access tokens: the table is bounded, and its formats are pinned.
 
 use crate::fixture::{VOLUME, cluster, log, node};
-use fusefs_cluster_state::{ClusterCommand, ClusterState, record::AccessRecord};
+use fusefs_cluster_state::{ClusterCommand, ClusterState, command::OpenSession, level, record::AccessRecord};
 use fusefs_types::{
-    FsError, VolumeId,
+    FsError, MountId, SessionId, Token, VolumeId,
     auth::{AccessClaim, AccessRole},
     limits::{ACCESS_TOKEN_S_MAX, ACCESS_TOKENS_MAX},
 };
@@ -52,7 +52,7 @@ fn access_tokens_are_checked_and_revoked_ones_make_room() {
     assert_eq!((refused(&mut s, later), s.tokens().count()), (None, 1), "the others have expired");
 }
 
-/// The formats of level 5: a change here is a new version, not an edit.
+/// A change here is a new version, not an edit.
 #[test]
 fn the_formats_of_access_tokens_are_pinned() {
     let mut packed = 9u64.to_le_bytes().to_vec();
@@ -65,9 +65,9 @@ fn the_formats_of_access_tokens_are_pinned() {
     packed.extend(100u64.to_le_bytes());
     packed.push(0);
     let add = ClusterCommand::AddToken(record(9, 200));
-    assert_eq!((add.encode(), add.level()), ([&[1u8, 80][..], &packed[..]].concat(), 5));
+    assert_eq!(add.encode(), [&[1u8, 80][..], &packed[..]].concat());
     let revoke = ClusterCommand::RevokeToken(9);
-    assert_eq!((revoke.encode(), revoke.level()), ([&[1u8, 81][..], &9u64.to_le_bytes()[..]].concat(), 5));
+    assert_eq!(revoke.encode(), [&[1u8, 81][..], &9u64.to_le_bytes()[..]].concat());
 
     let written = |s: &ClusterState| {
         let mut bytes = Vec::new();
@@ -76,14 +76,35 @@ fn the_formats_of_access_tokens_are_pinned() {
     };
     let mut s = ClusterState::new();
     log(&mut s, ClusterCommand::RegisterNode(node(1)));
-    log(&mut s, ClusterCommand::SetLevel(4));
-    assert_eq!(s.apply(&add).unwrap_err().error, FsError::UpgradeNeeded);
-    let before = written(&s);
-    log(&mut s, ClusterCommand::SetLevel(5));
     log(&mut s, add);
     let after = written(&s);
-    assert_eq!((before[4], after[4]), (5, 6));
     let tail = [&[1u8, 0, 0, 0][..], &9u64.to_le_bytes()[..], &packed[..]].concat();
-    assert!(after[..after.len() - 4].ends_with(&tail));
+    assert!(after.windows(tail.len()).any(|bytes| bytes == tail));
     assert_eq!(ClusterState::read_from(&mut &after[..]).unwrap(), s);
+}
+
+#[test]
+fn the_token_of_a_session_is_in_checkpoints_and_outlasts_its_expiry_in_a_full_table() {
+    let (mut s, session) = (cluster(1, 1, 1), SessionId(5));
+    let (volume, mount, token, client) = ("vol".into(), MountId(6), Token::default(), String::new());
+    let open = OpenSession { volume, session, resume: false, mount, token, client, read_only: false, at_ns: 1 };
+    let open = ClusterCommand::OpenSessionWith((open, 1));
+    let reread = |s: &ClusterState| {
+        let mut bytes = Vec::new();
+        s.write_to(&mut bytes).unwrap();
+        assert_eq!(&ClusterState::read_from(&mut &bytes[..]).unwrap(), s);
+        bytes[4]
+    };
+    log(&mut s, ClusterCommand::SetLevel(level::TOKEN_USES - 1));
+    (1..=ACCESS_TOKENS_MAX as u64).for_each(|id| assert_eq!(refused(&mut s, record(id, 200)), None));
+    assert_eq!((s.apply(&open).unwrap_err().error, reread(&s)), (FsError::UpgradeNeeded, 12));
+    log(&mut s, ClusterCommand::SetLevel(level::TOKEN_USES));
+    log(&mut s, open.clone());
+    let later = AccessRecord { made_s: 1_000, ..record(10_000, 1_001) };
+    assert_eq!((refused(&mut s, later), s.tokens().count()), (None, 2));
+    log(&mut s, ClusterCommand::RevokeToken(1));
+    assert_eq!((s.suspended().contains(&session), reread(&s)), (true, 13));
+    assert_eq!(s.apply(&open).unwrap_err().error, FsError::Unauthenticated, "it was admitted before the revocation");
+    log(&mut s, ClusterCommand::ExpireSession((session, 2)));
+    assert!(s.suspended().is_empty() && s.tokens_in_use().is_empty());
 }

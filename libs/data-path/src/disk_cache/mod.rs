@@ -53,7 +53,7 @@ const READS_MAX: usize = 64;
 const PATIENCE: Duration = Duration::from_secs(1);
 /// A sixth of the disk stays free: kubelet removes pods when 10 or 15 % are left.
 const FREE_PARTS: u64 = 6;
-/// A disk that has answered no read for that time is left alone for so long.
+/// A disk that has completed no read within [`PATIENCE`] is left alone for this long.
 const REST: Duration = Duration::from_secs(30);
 /// How long a caller that wants its frames on the disk waits for it.
 const WRITTEN_MAX: Duration = Duration::from_secs(30);
@@ -231,7 +231,7 @@ pub struct DiskCache {
 }
 
 impl DiskCache {
-    /// Begins to read what is in the directory, and answers from it as far as it has got. None = no thread can be made.
+    /// Starts to scan the directory, and serves reads from the part scanned so far. None = no thread can be made.
     pub(crate) fn open(settings: DiskCacheSettings, runtime: Handle) -> Option<Arc<DiskCache>> {
         let units = u32::try_from(settings.queue_bytes() / UNIT).unwrap_or(u32::MAX);
         let lent = settings.memory.saturating_sub(settings.queue_bytes()) / INDEX_PARTS * (INDEX_PARTS - 1);
@@ -296,9 +296,9 @@ impl DiskCache {
     }
 
     async fn waited(&self, job: fn(oneshot::Sender<()>) -> Job) -> bool {
-        let (done, answer) = oneshot::channel();
+        let (done, reply) = oneshot::channel();
         let asked = self.jobs.send(job(done)).is_ok();
-        let found = timeout(WRITTEN_MAX, answer).await;
+        let found = timeout(WRITTEN_MAX, reply).await;
         if found.is_err() {
             self.rest();
         }
@@ -335,7 +335,7 @@ impl DiskCache {
             found
         });
         let done = timeout(self.shared.settings.patience, reading).await;
-        // While others get their answers, the disk is busy and does not hang.
+        // While other reads complete, the disk is busy and does not hang.
         if done.is_err() && self.shared.ended.load(Ordering::Relaxed) == before {
             self.rest();
         }

@@ -6,23 +6,15 @@
 use super::Fingerprint;
 use bytes::Bytes;
 use fusefs_types::{
-    ClusterId, Extent, FsError, Hlc, Ino, ObjectId, SessionId, Source, Time, VolumeId,
+    Extent, FsError, Hlc, Ino, ObjectId, SessionId, Source, Time,
     ids::{Incarnation, MountId},
     ops::{CommitFile, Piece, Replaced, SetOnCommit},
 };
 
 /// First bytes of the first file.
 pub const MAGIC: [u8; 8] = *b"FUSEFSJ1";
-/// Newest version that this program reads; a journal of a newer one is refused.
+/// The version that this program writes. It reads all up to this one, and refuses newer ones.
 pub const VERSION: u16 = 4;
-/// Version of a journal that all programs read.
-const FIRST_VERSION: u16 = 1;
-/// From this version on there may be appends.
-const WITH_APPENDS: u16 = 2;
-/// From this version on there may be attributes.
-const WITH_ATTRIBUTES: u16 = 3;
-/// From this version on there may be answered operations.
-const WITH_ANSWERS: u16 = 4;
 /// Version of the heads of segments.
 const SEGMENT_VERSION: u32 = 1;
 /// Records start here in every file.
@@ -52,6 +44,8 @@ const FLAG_REFUSED: u8 = 4;
 const FLAG_APPEND: u8 = 8;
 /// Write: the mtime field is the time of a write(2), even without [`FLAG_MTIME`].
 const FLAG_WRITTEN: u8 = 16;
+/// Released, without a payload: [`RecordKind::Truncating`]. A client that does not know the flag releases nothing.
+const FLAG_TRUNCATING: u8 = 32;
 
 /// Whose a journal is, and how far it has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -76,18 +70,8 @@ pub struct JournalHeader {
     pub tail: u64,
     /// Records up to this number are void: a clean end or a disk error settled them all.
     pub void: u64,
-    /// Volume of its data, see [`volume_mark`]; 0 = written by a version that did not say.
+    /// Volume of its data, see [`super::volume_mark()`]; 0 = written by a version that did not say.
     pub volume: u64,
-    /// Version of the format that knows all that is or was in it, 0 = each does. An earlier program must refuse the
-    /// journal: it would write appends to where the end of the file once was, and take other records for damage.
-    pub needs: u16,
-}
-
-/// Names a volume of a cluster in a journal's header: FNV-1a over both ids, little-endian, never 0. The sessions tell
-/// two volumes with the same mark apart.
-pub fn volume_mark(cluster: ClusterId, volume: VolumeId) -> u64 {
-    let bytes = cluster.0.to_le_bytes().into_iter().chain(volume.0.to_le_bytes());
-    bytes.fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x100_0000_01b3)).max(1)
 }
 
 impl JournalHeader {
@@ -95,8 +79,7 @@ impl JournalHeader {
     pub fn encode(&self) -> [u8; HEADER] {
         let mut out = [0; HEADER];
         let mut w = Writer(&mut out, 0);
-        let version = self.needs.max(FIRST_VERSION);
-        w.put(&MAGIC).put(&version.to_le_bytes()).put(&[0; 6]).u64(self.generation);
+        w.put(&MAGIC).put(&VERSION.to_le_bytes()).put(&[0; 6]).u64(self.generation);
         w.put(&self.boot.to_le_bytes()).put(&self.mount.0.to_le_bytes()).put(&self.session.0.to_le_bytes());
         w.u64(self.attach).u32(self.incarnation.0).u32(self.files).u64(self.file_bytes).u64(self.tail).u64(self.void);
         w.u64(self.volume);
@@ -111,7 +94,7 @@ impl JournalHeader {
             return None;
         }
         let version = r.u16()?;
-        if !(FIRST_VERSION..=VERSION).contains(&version) {
+        if !(1..=VERSION).contains(&version) {
             return Some(Err(version));
         }
         if crc32c::crc32c(&bytes[..HEADER - 4]).to_le_bytes() != bytes[HEADER - 4..HEADER] {
@@ -130,7 +113,6 @@ impl JournalHeader {
             tail: r.u64()?,
             void: r.u64()?,
             volume: r.u64()?,
-            needs: if version > FIRST_VERSION { version } else { 0 },
         }))
     }
 }
@@ -193,6 +175,8 @@ pub enum RecordKind {
         /// The bytes go to the end of the file; `offset` is where the client took it to be.
         append: bool,
     },
+    /// The client sends a truncation next. Older writes of the inode precede it, whatever their times say.
+    Truncating,
     /// A truncation to `size` succeeded. Every older record of the inode is settled.
     Barrier { size: u64, trunc_seq: u64 },
     /// An explicit utimens follows: older records of the inode lose their mtime.
@@ -208,14 +192,14 @@ pub enum RecordKind {
         /// Its bytes go to the end of the file.
         append: bool,
     },
-    /// A commit has its answer. Unless it was refused, what it covers is settled.
+    /// A commit has its reply. Unless it was refused, what it covers is settled.
     Done {
         /// As in its intent.
         number: u64,
         covers: u64,
         unique: u64,
         /// Version of the inode afterwards, or why the partition refused the commit.
-        answer: Result<Hlc, FsError>,
+        reply: Result<Hlc, FsError>,
     },
     /// The inode is gone: every older record of it is settled.
     Lost,
@@ -224,23 +208,11 @@ pub enum RecordKind {
         /// Number of the kernel request.
         unique: u64,
     },
-    /// An operation that the client has answered under a delegation, which is the payload. Only
-    /// [`RecordKind::Released`] settles it.
-    Answer,
-    /// The answered operations whose numbers are the payload are not needed any more.
+    /// A write-behind operation, which the client has acknowledged locally under a delegation. The operation is the
+    /// payload. Only [`RecordKind::Released`] settles it.
+    WriteBehind,
+    /// The write-behind operations whose numbers are the payload are not needed any more.
     Released,
-}
-
-impl RecordKind {
-    /// Version of a journal with such a record, 0 = each may have it.
-    pub(super) fn needs(&self) -> u16 {
-        match self {
-            RecordKind::Write { append: true, .. } | RecordKind::Intent { append: true, .. } => WITH_APPENDS,
-            RecordKind::Attributes { .. } => WITH_ATTRIBUTES,
-            RecordKind::Answer | RecordKind::Released => WITH_ANSWERS,
-            _ => 0,
-        }
-    }
 }
 
 /// The words of a record's header that mean something else for each kind. Those that a kind does not use are 0.
@@ -281,20 +253,21 @@ impl From<RecordKind> for KindWords {
                 let flags = flag(append, FLAG_APPEND);
                 KindWords { tag: 4, flags, at: covers, unique, number, ..KindWords::default() }
             }
-            RecordKind::Done { number, covers, unique, answer } => KindWords {
+            RecordKind::Done { number, covers, unique, reply } => KindWords {
                 tag: 5,
-                flags: flag(answer.is_err(), FLAG_REFUSED),
+                flags: flag(reply.is_err(), FLAG_REFUSED),
                 at: covers,
                 unique,
-                trunc_seq: answer.map_or(0, |change| change.0),
+                trunc_seq: reply.map_or(0, |change| change.0),
                 mtime: 0,
                 number,
-                refused: answer.err().map_or(0, |e| u32::from(e.code())),
+                refused: reply.err().map_or(0, |e| u32::from(e.code())),
             },
             RecordKind::Lost => KindWords { tag: 6, ..KindWords::default() },
             RecordKind::Attributes { unique } => KindWords { tag: 7, unique, ..KindWords::default() },
-            RecordKind::Answer => KindWords { tag: 8, ..KindWords::default() },
+            RecordKind::WriteBehind => KindWords { tag: 8, ..KindWords::default() },
             RecordKind::Released => KindWords { tag: 9, ..KindWords::default() },
+            RecordKind::Truncating => KindWords { tag: 9, flags: FLAG_TRUNCATING, ..KindWords::default() },
         }
     }
 }
@@ -319,12 +292,13 @@ impl KindWords {
             4 => RecordKind::Intent { number, covers: at, unique, append: flags & FLAG_APPEND != 0 },
             5 => {
                 let refused = flags & FLAG_REFUSED != 0;
-                let answer = if refused { Err(FsError::from_code(self.refused as u16)) } else { Ok(Hlc(trunc_seq)) };
-                RecordKind::Done { number, covers: at, unique, answer }
+                let reply = if refused { Err(FsError::from_code(self.refused as u16)) } else { Ok(Hlc(trunc_seq)) };
+                RecordKind::Done { number, covers: at, unique, reply }
             }
             6 => RecordKind::Lost,
             7 => RecordKind::Attributes { unique },
-            8 => RecordKind::Answer,
+            8 => RecordKind::WriteBehind,
+            9 if flags & FLAG_TRUNCATING != 0 => RecordKind::Truncating,
             9 => RecordKind::Released,
             _ => return None,
         })
@@ -623,11 +597,11 @@ mod tests {
             (RecordKind::ExplicitMtime, 0, 0, 0x6faf_3227),
             (intent(false), 0, 0, 0xc0e6_8186),
             (intent(true), 0, 0, 0x1341_b3ce),
-            (RecordKind::Done { number, covers, unique, answer: Ok(Hlc(12)) }, 0, 0, 0x784a_06b7),
-            (RecordKind::Done { number, covers, unique, answer: refused }, 0, 0, 0xf4e4_491c),
+            (RecordKind::Done { number, covers, unique, reply: Ok(Hlc(12)) }, 0, 0, 0x784a_06b7),
+            (RecordKind::Done { number, covers, unique, reply: refused }, 0, 0, 0xf4e4_491c),
             (RecordKind::Lost, 0, 0, 0xb132_4ae9),
             (RecordKind::Attributes { unique }, 45, 0x1122_3344, 0x731e_962d),
-            (RecordKind::Answer, 5, 0x1122_3344, 0xe305_ff34),
+            (RecordKind::WriteBehind, 5, 0x1122_3344, 0xe305_ff34),
             (RecordKind::Released, 16, 0x1122_3344, 0x72d5_cc34),
         ] {
             let record = Record { len, crc, lsn: 7, ..Record::new(Ino(42), kind) };
@@ -672,17 +646,14 @@ mod tests {
         }
     }
 
-    /// A client of an earlier version looks at the version first, whatever else is in the header.
     #[test]
-    fn earlier_programs_refuse_a_journal_with_what_they_do_not_know_and_no_other() {
-        let append = RecordKind::Intent { number: 1, covers: 1, unique: 0, append: true };
-        let attributes = RecordKind::Attributes { unique: 2 };
-        let kinds =
-            [(RecordKind::Lost, 1), (append, 2), (attributes, 3), (RecordKind::Answer, 4), (RecordKind::Released, 4)];
-        for (needs, version) in kinds.map(|(kind, version)| (kind.needs(), version)) {
-            let header = JournalHeader { generation: 3, files: 8, needs, ..JournalHeader::default() };
-            let bytes = header.encode();
-            assert_eq!(u16::from_le_bytes([bytes[8], bytes[9]]), version);
+    fn headers_of_earlier_versions_are_read_and_newer_ones_are_refused() {
+        let header = JournalHeader { generation: 3, files: 8, ..JournalHeader::default() };
+        for version in 1..=4 {
+            let mut bytes = header.encode();
+            bytes[8] = version;
+            let crc = crc32c::crc32c(&bytes[..HEADER - 4]);
+            bytes[HEADER - 4..].copy_from_slice(&crc.to_le_bytes());
             assert_eq!(JournalHeader::decode(&bytes), Some(Ok(header)));
         }
         let mut newer = JournalHeader::default().encode();

@@ -8,11 +8,10 @@
 //!
 //! - `format`: bytes of headers and records, pure; `storage`: the files behind a trait.
 //! - `ring`: appending, space, copies of what pins an old segment; `disk`: what a slow disk may and may not hold up.
-//! - `answers`: operations that the client has answered in the place of a partition.
+//! - `write_behind`: operations that the client has acknowledged locally on behalf of a partition.
 //! - `fingerprint`: how a replay recognises that another client has written to a file.
 //! - `scan`: reading a journal back; `tools`: create, list, export, discard, park.
 
-mod answers;
 mod disk;
 mod fingerprint;
 mod format;
@@ -20,22 +19,25 @@ mod ring;
 mod scan;
 mod storage;
 mod tools;
+mod volume_mark;
+mod write_behind;
 
-pub use answers::{AnswerRecords, AnswerRefusal};
 pub(crate) use disk::{QUICK, outside};
 pub(crate) use fingerprint::Baseline;
 pub use fingerprint::Fingerprint;
-pub use format::{JournalHeader, Record, RecordKind, decode_commit, encode_commit, encode_set, volume_mark};
+pub use format::{JournalHeader, Record, RecordKind, decode_commit, encode_commit, encode_set};
 pub(crate) use ring::{AppendError, Class, RecordPlace};
 pub(crate) use scan::AT_END;
-pub use scan::{OpOutcome, Pending, PendingAnswer, PendingSet, PendingWrite, Recovered, ReplayStats, Unfinished};
+pub use scan::{OpOutcome, Pending, PendingSet, PendingWrite, PendingWriteBehind, Recovered, ReplayStats, Unfinished};
 pub use storage::Storage;
 pub use tools::{FileSummary, Summary, create_files, discard, export, holder, inspect, owner, park};
+pub use volume_mark::volume_mark;
+pub use write_behind::{WriteBehindRecords, WriteBehindRefusal};
 
 use format::{HEADER, SLOTS};
 use fusefs_types::{
     SessionId,
-    hooks::{ForTests, planted},
+    hooks::{ForTests, injected},
     ids::{Incarnation, MountId},
 };
 use nix::{
@@ -118,14 +120,14 @@ pub struct JournalSettings {
     /// See [`RecoveryMode`].
     pub mode: RecoveryMode,
     /// The replay ignores barriers and `trunc_seq`: truncated bytes come back after a restart. Tests that kill clients
-    /// plant it (`FUSEFS_PLANT=replay_ignores_trunc_seq`) to show that they would notice.
+    /// inject this bug (`FUSEFS_PLANT=replay_ignores_trunc_seq`) to show that they would notice.
     pub ignore_trunc_seq: ForTests<bool>,
 }
 
 impl JournalSettings {
     /// A journal of this boot.
     pub fn new(journal: Journal) -> JournalSettings {
-        let ignore_trunc_seq = planted("replay_ignores_trunc_seq");
+        let ignore_trunc_seq = injected("replay_ignores_trunc_seq");
         if ignore_trunc_seq {
             tracing::error!("FUSEFS_PLANT is set: this client brings truncated bytes back on purpose");
         }
@@ -160,7 +162,7 @@ pub struct Journal {
     ring: Mutex<ring::Ring>,
     stats: JournalStats,
     calls: disk::Calls,
-    released: answers::ReleasedAnswers,
+    released: write_behind::ReleasedWriteBehind,
     /// Room is short.
     short: Notify,
 }
@@ -221,7 +223,7 @@ impl Journal {
             files,
             stats: JournalStats::default(),
             calls: disk::Calls::default(),
-            released: answers::ReleasedAnswers::default(),
+            released: write_behind::ReleasedWriteBehind::default(),
             short: Notify::new(),
         })
     }
@@ -267,7 +269,7 @@ impl Journal {
         Ok((mode, incarnation))
     }
 
-    /// Notes the session that the commits belong to, and the mark of its volume ([`volume_mark`]), by which a later
+    /// Notes the session that the commits belong to, and the mark of its volume ([`volume_mark()`]), by which a later
     /// mount of the volume finds the journal. A new session is synced: after a power loss, only this header lets the
     /// next mount end the session and free its locks and delegations.
     pub fn set_session(&self, session: SessionId, attach: u64, volume: u64) -> Result<(), JournalError> {
@@ -285,21 +287,17 @@ impl Journal {
     /// error other files may be empty: then the next client refuses the journal, which is better than old bytes that
     /// come back.
     pub fn make_void(&self) -> io::Result<()> {
-        let _unmoved = self.hold_answers();
+        let _unmoved = self.hold_write_behind();
         let mut ring = self.ring();
         let void = ring.last_lsn();
-        let mark = |h: &mut JournalHeader| (h.void, h.needs) = (void, 0);
-        // Earlier programs refuse a journal as long as one of its headers is of a version that they do not know.
-        let headers = if ring.header.needs > 0 { SLOTS.len() } else { 1 };
-        let marked = (0..headers).try_for_each(|_| self.put_header(&mut ring, mark));
-        if let Err(refused) = marked {
+        if let Err(refused) = self.put_header(&mut ring, |h| h.void = void) {
             let cleared: Vec<bool> = self.files.iter().map(|f| f.clear().is_ok()).collect();
             // Without its header nothing of a journal counts, whatever lies in the other files.
             if cleared.first() != Some(&true) {
                 return Err(refused);
             }
         }
-        ring.forget_answers();
+        ring.forget_write_behind();
         Ok(())
     }
 

@@ -71,12 +71,12 @@ pub(super) struct Ring {
     free: VecDeque<usize>,
     /// Number of the newest record.
     lsn: u64,
-    /// Intents of this process without an answer.
+    /// Intents of this process without a reply.
     unanswered: u64,
     /// See [`Journal::set_emptied`]; 0 = none.
     emptied: u64,
-    /// Answered operations that are still needed, by the numbers of their records.
-    pub answers: BTreeMap<u64, RecordPlace>,
+    /// Write-behind operations that are still needed, by the numbers of their records.
+    pub write_behind: BTreeMap<u64, RecordPlace>,
     /// No appending: not recovered yet, or the disk failed.
     closed: bool,
 }
@@ -84,8 +84,8 @@ pub(super) struct Ring {
 impl Ring {
     pub fn new(header: JournalHeader) -> Ring {
         let segments = vec![RingSegment::default(); header.files as usize];
-        let (order, free, answers) = (VecDeque::new(), VecDeque::new(), BTreeMap::new());
-        Ring { header, segments, order, free, lsn: 0, unanswered: 0, emptied: 0, answers, closed: true }
+        let (order, free, write_behind) = (VecDeque::new(), VecDeque::new(), BTreeMap::new());
+        Ring { header, segments, order, free, lsn: 0, unanswered: 0, emptied: 0, write_behind, closed: true }
     }
     pub fn last_lsn(&self) -> u64 {
         self.lsn
@@ -111,19 +111,19 @@ impl Ring {
             segment.live = segment.live.saturating_sub(place.len);
         }
     }
-    /// No answered operation is needed any more.
-    pub fn forget_answers(&mut self) {
-        std::mem::take(&mut self.answers).values().for_each(|place| self.unpin(place));
+    /// Forgets all write-behind operations, which are no longer needed.
+    pub fn forget_write_behind(&mut self) {
+        std::mem::take(&mut self.write_behind).values().for_each(|place| self.unpin(place));
     }
     /// The newest segment, if it takes `len` more bytes of this class. Application bytes stay out of a segment that was
-    /// opened for an intent or an answer, and intents out of one that was opened for a copy: without room for these
-    /// nothing would be freed. For the same reason the last intents leave room for the answers.
+    /// opened for an intent or a reply, and intents out of one that was opened for a copy: without room for these
+    /// nothing would be freed. For the same reason the last intents leave room for the replies.
     fn newest(&self, class: Class, len: u64) -> Option<usize> {
         let last = class == Class::Intent && self.free.len() <= Class::Intent as usize;
-        let answers = if last { (self.unanswered + 1) * total(0) } else { 0 };
-        // A segment must fit into another one, in which answers arrive during the copy.
+        let replies = if last { (self.unanswered + 1) * total(0) } else { 0 };
+        // A segment must fit into another one, in which replies arrive during the copy.
         let spare = if len > total(0) && !self.free.is_empty() { self.header.file_bytes / COPY_SPARE } else { 0 };
-        let fits = self.free.len() >= self.reserve(class) && len + answers.max(spare) <= self.room();
+        let fits = self.free.len() >= self.reserve(class) && len + replies.max(spare) <= self.room();
         self.order.back().copied().filter(|_| fits)
     }
     /// Bytes that the newest segment still takes.
@@ -135,8 +135,8 @@ impl Ring {
         let old = self.order.iter().rev().skip(but);
         old.map(|f| self.segments[*f].end.saturating_sub(DATA_START).saturating_sub(self.segments[*f].live)).sum()
     }
-    /// Whether the oldest segment can be emptied by copies. Half a copy would free nothing, and use up the room of
-    /// answers.
+    /// Whether the oldest segment can be emptied by copies. Half a copy would free nothing, and use up the room for
+    /// replies.
     fn can_empty(&self) -> bool {
         let Some(oldest) = self.order.front().map(|f| self.segments[*f]) else { return false };
         oldest.seq != self.emptied && (!self.free.is_empty() || oldest.live <= self.room())
@@ -150,11 +150,11 @@ impl Ring {
         let quarter = (self.header.file_bytes - DATA_START) / 4;
         usize::try_from(quarter).unwrap_or(usize::MAX).min(fusefs_types::limits::OBJECT_BYTES_MAX)
     }
-    /// Counts the intents that wait for an answer. Copies are no new ones.
+    /// Counts the intents that wait for a reply. A copy does not count as a new intent.
     fn count_intent(&mut self, kind: &RecordKind) {
         match kind {
             RecordKind::Intent { .. } => self.unanswered += 1,
-            // An intent of an earlier client process may be answered, too.
+            // The reply may also be to an intent of an earlier client process.
             RecordKind::Done { .. } => self.unanswered = self.unanswered.saturating_sub(1),
             _ => {}
         }
@@ -209,14 +209,6 @@ impl Journal {
             }
             full => return full.map(|_| (0, RecordPlace { seq: 0, at: 0, len: 0 })),
         };
-        // Before the first such record is written: an earlier program must refuse the journal before it can find one.
-        let needs = record.kind.needs();
-        if needs > ring.header.needs
-            && let Err(e) = self.put_header(&mut ring, |h| h.needs = needs)
-        {
-            ring.closed = true;
-            return Err(AppendError::Broken(e));
-        }
         let copied = record.lsn != 0;
         if !copied {
             record.lsn = ring.lsn + 1;
@@ -224,7 +216,7 @@ impl Journal {
         if let RecordKind::Intent { covers, .. } = &mut record.kind
             && *covers == 0
         {
-            *covers = record.lsn; // itself, so that the answer of a later commit settles it, too
+            *covers = record.lsn; // itself, so that the reply to a later commit settles it, too
         }
         let RingSegment { seq, end: at, .. } = ring.segments[file];
         let head = record.encode(ring.header.mount, seq, at);
@@ -239,8 +231,8 @@ impl Journal {
             ring.count_intent(&record.kind);
         }
         let place = RecordPlace { seq, at, len };
-        if record.kind == RecordKind::Answer {
-            ring.answers.insert(record.lsn, place); // a copy takes the place of the original
+        if record.kind == RecordKind::WriteBehind {
+            ring.write_behind.insert(record.lsn, place); // a copy takes the place of the original
         }
         Self::count(&self.stats.records, 1);
         Self::count(&self.stats.bytes, len);
@@ -296,10 +288,10 @@ impl Journal {
         }
     }
 
-    /// Counts an answered operation that the scan found as needed.
-    pub(super) fn retain_answer(&self, number: u64, place: RecordPlace) {
+    /// Counts a write-behind operation that the scan found to be needed.
+    pub(super) fn retain_write_behind(&self, number: u64, place: RecordPlace) {
         self.retain(&place);
-        self.ring().answers.insert(number, place);
+        self.ring().write_behind.insert(number, place);
     }
 
     /// Frees old segments without live records.
@@ -483,7 +475,7 @@ mod tests {
         assert_eq!(fill(&journal, Class::Intent).len(), 2);
     }
 
-    /// Otherwise answers would take the segment that copies need, and then commits would wait for ever.
+    /// Otherwise replies would take the segment that copies need, and then commits would wait for ever.
     #[test]
     fn intents_leave_room_for_their_answers() {
         let (_dir, journal) = smallest_journal();
@@ -492,7 +484,7 @@ mod tests {
         let sent = (1..).take_while(|n| journal.append(Class::Intent, intent(*n), &[]).is_ok()).count() as u64;
         assert!(sent > 100, "{sent}");
         for number in 1..=sent {
-            let done = RecordKind::Done { number, covers: 0, unique: 0, answer: Ok(Hlc(1)) };
+            let done = RecordKind::Done { number, covers: 0, unique: 0, reply: Ok(Hlc(1)) };
             journal.append_closing(Record::new(Ino(1), done)).unwrap();
         }
         assert_eq!(journal.free_segments(), 1);

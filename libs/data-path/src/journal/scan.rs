@@ -31,7 +31,7 @@ pub struct ReplayStats {
     pub writes: u64,
     /// Bytes of them.
     pub bytes: u64,
-    /// Commits without an answer, which the client sends again.
+    /// Commits without a reply, which the client sends again.
     pub intents: u64,
     /// Inodes with uncommitted bytes.
     pub inodes: u64,
@@ -73,18 +73,18 @@ pub struct PendingSet {
     pub(crate) place: RecordPlace,
 }
 
-/// An operation that a client has answered, and that its partition may not know.
+/// A write-behind operation: a client has acknowledged it locally, and its partition may not know it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PendingAnswer {
+pub struct PendingWriteBehind {
     /// Number of the record: later operations have higher ones.
     pub number: u64,
     /// Inode that it is about.
     pub ino: Ino,
-    /// `JournaledAnswer` of `fusefs.metanode.v1`, which this crate does not read.
+    /// `JournaledOperation` of `fusefs.metanode.v1`, which this crate does not read.
     pub payload: Bytes,
 }
 
-/// A commit whose answer is not known.
+/// A commit whose reply is not known.
 #[derive(Clone, Debug)]
 pub struct Unfinished {
     /// Number of its operation (origin journal).
@@ -111,6 +111,8 @@ pub struct Pending {
     pub sets: VecDeque<PendingSet>,
     /// A utimens came after the writes up to these numbers.
     pub mtime_marks: Vec<u64>,
+    /// A truncation was sent after the writes up to this number; 0 = none.
+    pub truncated_to: u64,
     /// Newest version of the inode that a writer had seen or a commit had made.
     pub known: Hlc,
     /// The file's fingerprint at that version.
@@ -127,11 +129,11 @@ pub type OpOutcome = Result<(), FsError>;
 pub struct Recovered {
     /// By inode.
     pub pending: BTreeMap<Ino, Pending>,
-    /// Answered operations, in order.
-    pub(crate) answers: Vec<(PendingAnswer, RecordPlace)>,
+    /// Write-behind operations, in order.
+    pub(crate) write_behind: Vec<(PendingWriteBehind, RecordPlace)>,
     /// Writes in the journal, settled or not: (request, offset or [`AT_END`], bytes).
     pub requests: HashSet<(u64, u64, u32)>,
-    /// Requests of other kinds that were answered, or are not to be executed again.
+    /// Requests of other kinds that were replied to, or are not to be executed again.
     pub outcomes: HashMap<u64, OpOutcome>,
     /// Counters.
     pub stats: ReplayStats,
@@ -314,12 +316,12 @@ pub(super) fn payload(files: &[&dyn Storage], found: &FoundRecord) -> Result<Opt
     Ok((crc32c::crc32c(&payload) == found.record.crc).then(|| Bytes::from(payload)))
 }
 
-/// Sorts records into what is settled and what is not. `plant`: see [`Journal::recover`].
+/// Sorts records into what is settled and what is not. `inject`: see [`Journal::recover`].
 pub(super) fn settle(
     files: &[&dyn Storage],
     header: &JournalHeader,
     scan: &Scan,
-    plant: bool,
+    inject: bool,
 ) -> Result<Recovered, JournalError> {
     let mut settled: HashMap<Ino, u64> = HashMap::new();
     let mut known: HashMap<Ino, Baseline> = HashMap::new();
@@ -330,24 +332,22 @@ pub(super) fn settle(
         // Up to which record the inode is settled by this one, and the version of the inode that it names.
         let (to, version) = match r.kind {
             RecordKind::Write { known, .. } => (0, known),
-            RecordKind::Barrier { .. } if plant => (0, Hlc(0)),
+            RecordKind::Barrier { .. } if inject => (0, Hlc(0)),
             RecordKind::Barrier { .. } | RecordKind::Lost => (r.lsn, Hlc(0)),
-            RecordKind::Done { number, covers, unique, answer } => {
+            RecordKind::Done { number, covers, unique, reply } => {
                 finished.insert(number);
                 if unique != 0 {
-                    out.outcomes.insert(unique, answer.map(|_| ()));
+                    out.outcomes.insert(unique, reply.map(|_| ()));
                 }
-                answer.map_or((0, Hlc(0)), |change| (covers, change))
+                reply.map_or((0, Hlc(0)), |change| (covers, change))
             }
             RecordKind::Released => {
                 // Damage costs nothing: a partition knows which operations it has applied.
                 released.extend(payload(files, found)?.iter().flat_map(|numbers| format::decode_released(numbers)));
                 (0, Hlc(0))
             }
-            RecordKind::ExplicitMtime
-            | RecordKind::Attributes { .. }
-            | RecordKind::Intent { .. }
-            | RecordKind::Answer => (0, Hlc(0)),
+            RecordKind::ExplicitMtime | RecordKind::Truncating | RecordKind::WriteBehind => (0, Hlc(0)),
+            RecordKind::Attributes { .. } | RecordKind::Intent { .. } => (0, Hlc(0)),
         };
         let so_far = settled.entry(r.ino).or_default();
         *so_far = (*so_far).max(to);
@@ -360,12 +360,13 @@ pub(super) fn settle(
         let r = &found.record;
         let done = settled.get(&r.ino).copied().unwrap_or(0).max(header.void);
         let keep = match r.kind {
-            RecordKind::Write { .. } | RecordKind::ExplicitMtime | RecordKind::Attributes { .. } => r.lsn > done,
+            RecordKind::Write { .. } | RecordKind::Attributes { .. } => r.lsn > done,
+            RecordKind::ExplicitMtime | RecordKind::Truncating => r.lsn > done,
             // What it covers is settled by now, perhaps by a commit of another session.
             RecordKind::Intent { covers, .. } if covers > 0 && covers <= done => false,
             RecordKind::Intent { number, .. } => r.lsn > header.void && !finished.contains(&number),
             // What became of the inode does not matter: its partition wants to know of every operation.
-            RecordKind::Answer => r.lsn > header.void && !released.contains(&r.lsn),
+            RecordKind::WriteBehind => r.lsn > header.void && !released.contains(&r.lsn),
             RecordKind::Barrier { .. } | RecordKind::Done { .. } | RecordKind::Lost | RecordKind::Released => false,
         };
         if keep {
@@ -373,7 +374,7 @@ pub(super) fn settle(
         }
     }
     for found in live.values() {
-        load(files, found, plant, &mut out)?;
+        load(files, found, inject, &mut out)?;
     }
     remember_requests(scan, header.void, &mut out);
     for (ino, pending) in &mut out.pending {
@@ -387,7 +388,7 @@ pub(super) fn settle(
 }
 
 /// One record that is not settled.
-fn load(files: &[&dyn Storage], found: &FoundRecord, plant: bool, out: &mut Recovered) -> Result<(), JournalError> {
+fn load(files: &[&dyn Storage], found: &FoundRecord, inject: bool, out: &mut Recovered) -> Result<(), JournalError> {
     let (r, place) = (&found.record, found.place);
     let damaged = |what| JournalError::Corrupt { segment: place.seq, at: place.at, what };
     let body = payload(files, found)?.ok_or_else(|| damaged("payload with a wrong checksum"))?;
@@ -396,7 +397,7 @@ fn load(files: &[&dyn Storage], found: &FoundRecord, plant: bool, out: &mut Reco
         RecordKind::Write { offset, trunc_seq, mtime, written, kill_priv, append, .. } => {
             out.stats.writes += 1;
             out.stats.bytes += body.len() as u64;
-            let trunc_seq = if plant { u64::MAX } else { trunc_seq };
+            let trunc_seq = if inject { u64::MAX } else { trunc_seq };
             let (lsn, bytes) = (r.lsn, body);
             let write = PendingWrite { lsn, offset, bytes, trunc_seq, mtime, written, kill_priv, append, place };
             pending.writes.push(write);
@@ -405,6 +406,10 @@ fn load(files: &[&dyn Storage], found: &FoundRecord, plant: bool, out: &mut Reco
             pending.writes.iter_mut().for_each(|w| w.mtime = None);
             pending.mtime_marks.push(r.lsn);
             pending.set_mtimes.push(r.fingerprint);
+        }
+        RecordKind::Truncating => {
+            pending.writes.iter_mut().for_each(|w| w.written = None);
+            pending.truncated_to = pending.writes.last().map_or(0, |w| w.lsn);
         }
         RecordKind::Intent { number, covers, unique, append } => {
             let file = format::decode_commit(&body).ok_or_else(|| damaged("a commit that cannot be read"))?;
@@ -415,8 +420,8 @@ fn load(files: &[&dyn Storage], found: &FoundRecord, plant: bool, out: &mut Reco
             let set = format::decode_set(&body).ok_or_else(|| damaged("attributes that cannot be read"))?;
             pending.sets.push_back(PendingSet { lsn: r.lsn, set, place });
         }
-        RecordKind::Answer => {
-            out.answers.push((PendingAnswer { number: r.lsn, ino: r.ino, payload: body }, place));
+        RecordKind::WriteBehind => {
+            out.write_behind.push((PendingWriteBehind { number: r.lsn, ino: r.ino, payload: body }, place));
         }
         // They settle others.
         RecordKind::Barrier { .. } | RecordKind::Done { .. } | RecordKind::Lost | RecordKind::Released => {}
@@ -424,7 +429,8 @@ fn load(files: &[&dyn Storage], found: &FoundRecord, plant: bool, out: &mut Reco
     Ok(())
 }
 
-/// Void records count as never written: the kernel repeats only unanswered requests, so the bytes may be nowhere else.
+/// Void records count as never written: the kernel repeats only requests with no reply, so the bytes may be nowhere
+/// else.
 fn remember_requests(scan: &Scan, void: u64, out: &mut Recovered) {
     let key = |found: &FoundRecord| match found.record {
         Record { kind: RecordKind::Write { offset, unique, append, .. }, len, lsn, .. }
@@ -446,15 +452,15 @@ impl Journal {
     /// Reads everything that is not settled and gets ready to append behind it. Call it once, after
     /// [`Journal::begin_incarnation`].
     ///
-    /// `plant` is for tests of tests only: barriers and `trunc_seq` are ignored, so that truncated bytes come back.
+    /// `inject` is for tests of tests only: barriers and `trunc_seq` are ignored, so that truncated bytes come back.
     ///
     /// Errors: Corrupt (then the mount must not serve anything), Io.
-    pub fn recover(&self, mode: RecoveryMode, plant: bool) -> Result<Recovered, JournalError> {
+    pub fn recover(&self, mode: RecoveryMode, inject: bool) -> Result<Recovered, JournalError> {
         let files: Vec<&dyn Storage> = self.files.iter().map(|f| &**f).collect();
         let header = self.header();
         let mut scan = scan(&files, &header, mode)?;
         let recovered = loop {
-            match settle(&files, &header, &scan, plant) {
+            match settle(&files, &header, &scan, inject) {
                 // The page with a record's head has reached the disk before the crash, and that with its payload not.
                 Err(JournalError::Corrupt { segment, at, .. }) if mode == RecoveryMode::Prefix => {
                     scan.cut_at(segment, at);
@@ -470,7 +476,7 @@ impl Journal {
             let places = pending.writes.iter().map(|w| &w.place).chain(pending.sets.iter().map(|s| &s.place));
             places.chain(pending.intents.iter().map(|i| &i.place)).for_each(|p| self.retain(p));
         }
-        recovered.answers.iter().for_each(|(answer, place)| self.retain_answer(answer.number, *place));
+        recovered.write_behind.iter().for_each(|(op, place)| self.retain_write_behind(op.number, *place));
         self.free_now();
         Ok(recovered)
     }

@@ -4,8 +4,8 @@
 //! file frees the lock.
 
 use super::{
-    Journal, JournalError, JournalHeader, PendingAnswer, Recovered, RecoveryMode, ReplayStats, Storage, read_header,
-    scan, whole_file,
+    Journal, JournalError, JournalHeader, PendingWriteBehind, Recovered, RecoveryMode, ReplayStats, Storage,
+    read_header, scan, whole_file,
 };
 use fusefs_types::{Ino, Time};
 use nix::fcntl::{FcntlArg, fcntl};
@@ -29,7 +29,7 @@ pub struct FileSummary {
     pub end: u64,
     /// Time of the newest write.
     pub mtime: Option<Time>,
-    /// Commits on their way whose answer is not known.
+    /// Commits in flight whose reply is not known.
     pub intents: u64,
 }
 
@@ -42,14 +42,14 @@ pub struct Summary {
     pub stats: ReplayStats,
     /// Inodes with something pending, in order of their numbers.
     pub files: Vec<FileSummary>,
-    /// Operations that the client has answered, in order. Partitions may have applied the first ones.
-    pub answers: Vec<PendingAnswer>,
+    /// Write-behind operations, in order. Partitions may have applied the first ones.
+    pub write_behind: Vec<PendingWriteBehind>,
 }
 
 impl Summary {
     /// Nothing is pending: the journal may be thrown away.
     pub fn is_clean(&self) -> bool {
-        self.files.is_empty() && self.answers.is_empty()
+        self.files.is_empty() && self.write_behind.is_empty()
     }
 }
 
@@ -123,13 +123,13 @@ fn summary(header: JournalHeader, recovered: Recovered) -> Summary {
         intents: p.intents.len() as u64,
     };
     let files = recovered.pending.iter().map(one).collect();
-    let answers = recovered.answers.into_iter().map(|(answer, _)| answer).collect();
-    Summary { header, stats: recovered.stats, files, answers }
+    let write_behind = recovered.write_behind.into_iter().map(|(op, _)| op).collect();
+    Summary { header, stats: recovered.stats, files, write_behind }
 }
 
 /// Writes the pending bytes of every inode to `dir/ino-<number>` (sparse: a byte that was not written is a hole) and a
 /// listing of all records to `dir/journal.txt`. `dir` is made if needed; existing files of these names are an error.
-/// What the answered operations are, the caller has to say: their payloads are in the summary.
+/// The caller has to describe the write-behind operations: their payloads are in the summary.
 pub fn export(files: &[File], dir: &Path) -> Result<Summary, JournalError> {
     let (header, recovered) = read(files)?;
     fs::create_dir_all(dir)?;
@@ -155,7 +155,7 @@ pub fn export(files: &[File], dir: &Path) -> Result<Summary, JournalError> {
         }
         out.sync_all()?;
     }
-    for (a, _) in &recovered.answers {
+    for (a, _) in &recovered.write_behind {
         let _ = writeln!(list, "{} answered operation {}, {} bytes", a.ino.0, a.number, a.payload.len());
     }
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(dir.join("journal.txt"))?;

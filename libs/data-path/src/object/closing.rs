@@ -1,4 +1,4 @@
-//! Notices an S3 server that closes its connection after each answer: then each request pays for a new one.
+//! Detects an S3 server that closes its connection after each response, so that each request pays for a new one.
 
 use aws_sdk_s3::config::{ConfigBag, Intercept, RuntimeComponents};
 use aws_smithy_runtime_api::{
@@ -6,17 +6,17 @@ use aws_smithy_runtime_api::{
 };
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Answers in a row that end their connection. A store that keeps connections closes one now and then, too.
+/// Responses in a row that end their connection. A store that keeps connections closes one now and then, too.
 const IN_A_ROW: u32 = 32;
 
-/// Looks at the answers of one store.
+/// Watches the responses of one store.
 #[derive(Debug, Default)]
 pub(super) struct ClosingStore {
     in_a_row: AtomicU32,
 }
 
 impl ClosingStore {
-    /// Takes note of an answer. True when it is the last one of a proof.
+    /// Records a response. Returns true when it completes a run of [`IN_A_ROW`] that close their connection.
     fn heed(&self, closes: bool) -> bool {
         if !closes {
             self.in_a_row.store(0, Ordering::Relaxed);
@@ -37,10 +37,10 @@ impl Intercept for ClosingStore {
         _: &RuntimeComponents,
         _: &mut ConfigBag,
     ) -> Result<(), BoxError> {
-        let answer = context.response();
+        let reply = context.response();
         // An error may end its connection for a reason of its own.
-        let closes = answer.headers().get("connection").is_some_and(|v| v.eq_ignore_ascii_case("close"));
-        if answer.status().is_success() && self.heed(closes) {
+        let closes = reply.headers().get("connection").is_some_and(|v| v.eq_ignore_ascii_case("close"));
+        if reply.status().is_success() && self.heed(closes) {
             tracing::warn!("the object store closes the connection after each answer, which makes all requests slower");
         }
         Ok(())
@@ -53,11 +53,11 @@ mod tests {
 
     #[test]
     fn a_store_that_always_closes_is_named_once_and_one_that_does_so_now_and_then_never() {
-        let answers = |closes: fn(u32) -> bool| {
+        let replies = |closes: fn(u32) -> bool| {
             let store = ClosingStore::default();
             (0..10 * IN_A_ROW).filter(|i| store.heed(closes(*i))).count()
         };
-        assert_eq!(answers(|_| true), 1);
-        assert_eq!(answers(|i| !i.is_multiple_of(IN_A_ROW)), 0);
+        assert_eq!(replies(|_| true), 1);
+        assert_eq!(replies(|i| !i.is_multiple_of(IN_A_ROW)), 0);
     }
 }

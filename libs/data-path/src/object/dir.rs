@@ -4,11 +4,11 @@ use super::{Kept, ObjectBody, ObjectStore, PutMode, StoreError, check_key, clip}
 use async_trait::async_trait;
 use bytes::Bytes;
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, DirBuilder, File, OpenOptions},
     hash::{BuildHasher, RandomState},
     io::{ErrorKind, Read, Seek, SeekFrom, Write},
     ops::Range,
-    os::unix::fs::MetadataExt,
+    os::unix::fs::{DirBuilderExt, MetadataExt},
     path::{Path, PathBuf},
     sync::{
         Arc, LazyLock,
@@ -19,8 +19,7 @@ use std::{
 /// Directory of half-written bodies. No key of fusefs has this as its first component.
 const TMP: &str = ".fusefs-tmp";
 
-/// Names of half-written bodies begin so, and their writers have them locked. Earlier versions began them with a pid,
-/// and remove those whose first part is not in /proc; this is there always.
+/// Names of half-written bodies begin so, and their writers have them locked.
 const LOCKED: &str = "self.";
 
 /// Tells this process from all others that use the directory. A pid does not: containers have their own ones.
@@ -48,14 +47,14 @@ impl DirStore {
         };
         let had_tmp = Arc::new(AtomicBool::new(entries.is_some()));
         for entry in entries.into_iter().flatten().flatten() {
-            remove_if_left(&entry.path(), &entry.file_name().to_string_lossy());
+            remove_if_left(&entry.path());
         }
         Ok(DirStore { root: Arc::new(root.to_path_buf()), had_tmp })
     }
 
     fn put_sync(&self, key: &str, body: &ObjectBody, mode: PutMode) -> Result<(), StoreError> {
         if !self.had_tmp.load(Ordering::Relaxed) {
-            fs::create_dir_all(self.root.join(TMP)).map_err(|e| fault(&self.root, &e))?;
+            self.make_root().map_err(|e| fault(&self.root, &e))?;
             self.had_tmp.store(true, Ordering::Relaxed);
         }
         let target = self.root.join(key);
@@ -85,6 +84,14 @@ impl DirStore {
             ErrorKind::AlreadyExists => StoreError::Exists,
             _ => fault(&target, &e),
         })
+    }
+
+    /// A new directory is private, because its objects hold the data of private files. One that exists keeps its mode,
+    /// since users may share it.
+    fn make_root(&self) -> std::io::Result<()> {
+        self.root.parent().map_or(Ok(()), fs::create_dir_all)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(&*self.root)?;
+        fs::create_dir_all(self.root.join(TMP))
     }
 
     /// Makes the directories of a key and their names durable.
@@ -175,14 +182,9 @@ impl DirStore {
 }
 
 /// Removes a half-written body whose writer is gone.
-fn remove_if_left(path: &Path, name: &str) {
+fn remove_if_left(path: &Path) {
     let lock = OpenOptions::new().write(true).open(path).ok().filter(|f| f.try_lock().is_ok());
-    let left = match name.split_once('.') {
-        _ if name.starts_with(LOCKED) => lock.is_some(),
-        Some((pid, _)) => cfg!(target_os = "linux") && !pid.is_empty() && !Path::new("/proc").join(pid).exists(),
-        None => false,
-    };
-    if left {
+    if lock.is_some() {
         let _ = fs::remove_file(path); // another process may clean up at the same time
     }
     drop(lock); // after the removal: a writer that waits for it sees that its file is gone
@@ -197,7 +199,8 @@ fn fault(path: &Path, e: &std::io::Error) -> StoreError {
     match e.kind() {
         ErrorKind::NotFound | ErrorKind::NotADirectory => StoreError::NotFound,
         ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => StoreError::Denied(text),
-        ErrorKind::Interrupted | ErrorKind::StorageFull | ErrorKind::QuotaExceeded => StoreError::Busy(text),
+        ErrorKind::Interrupted => StoreError::Busy(text),
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => StoreError::Full(text),
         _ => StoreError::Refused(text),
     }
 }

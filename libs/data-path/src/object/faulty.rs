@@ -24,11 +24,11 @@ pub struct FaultPlan {
     pub latency_max: Duration,
     /// Each read gets its body at this rate; 0 = at once.
     pub bytes_per_s: u32,
-    /// So many of the next reads get no answer at all.
+    /// So many of the next reads get no response at all.
     pub stuck: u32,
     /// 503 before anything happens.
     pub busy: u32,
-    /// The call has its effect, then the answer is lost.
+    /// The call has its effect, then the response is lost.
     pub lost_replies: u32,
     /// Bodies of reads are cut short.
     pub truncated: u32,
@@ -47,7 +47,7 @@ pub struct FaultCounters {
     pub gets: AtomicU64,
     /// 503s.
     pub busy: AtomicU64,
-    /// Lost answers.
+    /// Lost responses.
     pub lost_replies: AtomicU64,
     /// Cut bodies.
     pub truncated: AtomicU64,

@@ -6,14 +6,14 @@ use tokio::time::Instant;
 /// Length of the window in seconds. A fault that is over is forgotten after ten: the next look, and the masters, need
 /// one more each.
 const WINDOW: u64 = 8;
-/// When all answers of the last so many seconds were slow, those before do not count: the store was fast until then.
+/// When all responses of the last so many seconds were slow, those before do not count: the store was fast until then.
 const RECENT: u64 = 5;
 /// How often `Watched` looks for faults while requests are under way.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// A look that comes so much too late shows that this process was stopped, or had no processor. The store is not to
 /// blame for the time since the look before.
 const LATE: Duration = Duration::from_millis(500);
-/// A request without an answer for so long is a fault.
+/// A request without a response for so long is a fault.
 const SILENT: Duration = Duration::from_secs(5);
 /// Requests of a kind are slow when most of them take longer than this.
 const SLOW: Duration = Duration::from_secs(1);
@@ -22,9 +22,9 @@ const SLOW: Duration = Duration::from_secs(1);
 const NARROW: u64 = 10 << 20;
 /// Larger bodies count as this much; no object is larger.
 const BODY_MAX: u64 = 8 << 20;
-/// Fewer failures or slow answers prove nothing. While a fault lasts, one is enough to prolong it.
+/// Fewer failures or slow responses prove nothing. While a fault lasts, one is enough to prolong it.
 const LEAST: u32 = 3;
-/// Two slow answers prove something as well when they took so long together.
+/// Two slow responses prove something as well when they took so long together.
 const LONG: Duration = Duration::from_secs(5);
 /// Failures are reported from this share of all requests on, in percent.
 const FAILING: u32 = 20;
@@ -42,9 +42,11 @@ pub(super) enum RequestOutcome {
     /// Its caller gave up.
     #[default]
     Dropped,
-    Answered,
-    /// No answer in time, and the error's text.
+    Replied,
+    /// No response in time, and the error's text.
     TimedOut(String),
+    /// An error whose text says all that an operator needs.
+    Blocked(String),
     /// Any other error, and its text.
     Failed(String),
 }
@@ -59,10 +61,10 @@ struct OpenRequest {
     beside: u64,
 }
 
-/// Answers of one kind.
+/// Responses of one kind.
 #[derive(Clone, Copy, Default)]
-struct AnswerTotals {
-    answers: u32,
+struct ReplyTotals {
+    replies: u32,
     slow: u32,
     /// What the slow ones took together.
     took: Duration,
@@ -72,13 +74,13 @@ struct AnswerTotals {
 #[derive(Clone, Copy, Default)]
 struct Second {
     number: u64,
-    /// With an answer or an error.
+    /// Requests that ended with a response or an error.
     ended: u32,
     failed: u32,
-    /// Given up without an answer after [`SILENT`].
+    /// Requests given up without a response after [`SILENT`].
     silent: u32,
-    reads: AnswerTotals,
-    writes: AnswerTotals,
+    reads: ReplyTotals,
+    writes: ReplyTotals,
 }
 
 /// Subjects of the faults, in the order of [`StoreHealth::faults`].
@@ -95,6 +97,8 @@ pub(super) struct StoreHealth {
     /// Bytes on their way.
     moving: u64,
     error: String,
+    /// That error was [`RequestOutcome::Blocked`].
+    is_blocked: bool,
     /// Which faults the last look found.
     lasting: [bool; SUBJECTS.len()],
     /// When the last look was.
@@ -107,16 +111,16 @@ fn narrow(bytes: u64) -> Duration {
     Duration::from_millis(bytes.saturating_mul(1000) / NARROW)
 }
 
-impl AnswerTotals {
+impl ReplyTotals {
     fn add(&mut self, took: Duration, slow: bool) {
-        self.answers += 1;
+        self.replies += 1;
         if slow {
             self.slow += 1;
             self.took += took;
         }
     }
-    fn sum(&mut self, other: &AnswerTotals) {
-        self.answers += other.answers;
+    fn sum(&mut self, other: &ReplyTotals) {
+        self.replies += other.replies;
         self.slow += other.slow;
         self.took += other.took;
     }
@@ -130,18 +134,19 @@ impl Second {
         self.reads.sum(&other.reads);
         self.writes.sum(&other.writes);
     }
-    /// Whether the slow answers, reads and writes together, are more than an accident.
+    /// Whether the slow responses, reads and writes together, are more than an accident.
     fn proves(&self) -> bool {
         let slow = self.reads.slow + self.writes.slow;
         slow >= LEAST || (slow > 1 && self.reads.took + self.writes.took >= LONG)
     }
 }
 
-/// Seconds that a slow answer takes, if the store is slow: when most answers of the window were, or all recent ones.
-fn too_long(window: &Second, recent: &Second, lasting: bool, of: fn(&Second) -> &AnswerTotals) -> Option<f64> {
-    let span = if of(window).slow * 2 > of(window).answers {
+/// Seconds that a slow response takes, if the store is slow: when most responses in the window, or all recent ones,
+/// were slow.
+fn too_long(window: &Second, recent: &Second, lasting: bool, of: fn(&Second) -> &ReplyTotals) -> Option<f64> {
+    let span = if of(window).slow * 2 > of(window).replies {
         window
-    } else if of(recent).slow > 0 && of(recent).slow == of(recent).answers {
+    } else if of(recent).slow > 0 && of(recent).slow == of(recent).replies {
         recent
     } else {
         return None;
@@ -169,16 +174,21 @@ impl StoreHealth {
         self.moving -= request.bytes;
         let second = self.second(now);
         match outcome {
-            // Says nothing about what the answer would have been, unless it was overdue.
+            // This says nothing about what the response would have been, unless it was overdue.
             RequestOutcome::Dropped => second.silent += u32::from(took >= SILENT + extra),
             RequestOutcome::TimedOut(_) if took >= SILENT => second.silent += 1,
-            // When a stopped process goes on, all its timers are up before it sees the answers.
+            // When a stopped process goes on, all its timers expire before it sees the responses.
             RequestOutcome::TimedOut(_) if took < now.saturating_duration_since(request.since) => {}
             RequestOutcome::TimedOut(error) | RequestOutcome::Failed(error) => {
                 second.ended += 1;
                 self.fail(now, error);
             }
-            RequestOutcome::Answered => {
+            RequestOutcome::Blocked(error) => {
+                second.ended += 1;
+                self.fail(now, error);
+                self.is_blocked = true;
+            }
+            RequestOutcome::Replied => {
                 second.ended += 1;
                 let times = match request.kind {
                     RequestKind::Read => &mut second.reads,
@@ -192,7 +202,7 @@ impl StoreHealth {
     /// A request that has ended counts as failed.
     pub fn fail(&mut self, now: Instant, error: String) {
         self.second(now).failed += 1;
-        self.error = error;
+        (self.error, self.is_blocked) = (error, false);
     }
 
     fn lost_by(&self, now: Instant) -> Duration {
@@ -261,6 +271,9 @@ impl StoreHealth {
     fn failures(&self, all: &Second) -> Option<String> {
         let least = if self.lasting[1] { 1 } else { LEAST };
         (all.failed >= least && all.failed * 100 >= all.ended * FAILING).then(|| {
+            if self.is_blocked {
+                return self.error.clone();
+            }
             format!(
                 "{} of {} requests to the object store failed in {WINDOW} s: reads, fsync and close take longer or \
                  fail; check the store, its credentials and the network. Last error: {}",
@@ -299,33 +312,33 @@ mod tests {
         (1..6).for_each(|second| assert_eq!(h.faults(start + Duration::from_secs(second)), [const { None }; 4]));
         let now = start + Duration::from_millis(5400);
         assert_eq!(h.faults(now), [const { None }; 4]);
-        numbers.into_iter().for_each(|n| h.end(now, n, RequestOutcome::Answered));
+        numbers.into_iter().for_each(|n| h.end(now, n, RequestOutcome::Replied));
         assert_eq!(h.faults(now), [const { None }; 4]);
         assert!(!h.is_busy() && h.moving == 0);
     }
 
-    /// After a minute's stop the process finds the answers, some before the next look and some after it.
+    /// After a minute's stop the process finds the responses, some before the next check and some after it.
     #[test]
     fn a_process_that_did_not_run_blames_nobody() {
         let (mut h, start) = (StoreHealth::default(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
         let numbers: Vec<u64> = (0..12).map(|_| h.begin(at(500), RequestKind::Read, 0)).collect();
         assert_eq!(h.faults(at(1_000)), [const { None }; 4]);
-        numbers[..4].iter().for_each(|n| h.end(at(61_000), *n, RequestOutcome::Answered));
+        numbers[..4].iter().for_each(|n| h.end(at(61_000), *n, RequestOutcome::Replied));
         assert_eq!(h.faults(at(61_000)), [const { None }; 4]);
-        numbers[4..7].iter().for_each(|n| h.end(at(61_200), *n, RequestOutcome::Answered));
+        numbers[4..7].iter().for_each(|n| h.end(at(61_200), *n, RequestOutcome::Replied));
         numbers[7..11].iter().for_each(|n| h.end(at(61_200), *n, RequestOutcome::TimedOut("6 s".into())));
         (62..66).for_each(|second| assert_eq!(h.faults(at(second * 1_000)), [const { None }; 4]));
         assert!(h.faults(at(66_000))[0].is_some(), "the last answer does not come");
     }
 
-    /// Fast answers to 20 reads and 20 writes in each of these seconds, and a look at each.
+    /// Records fast responses to 20 reads and 20 writes in each of these seconds, and checks the health in each.
     fn is_fast(h: &mut StoreHealth, start: Instant, seconds: Range<u64>) -> bool {
         let mut well = true;
         for n in seconds.start * 40..seconds.end * 40 {
             let begin = start + Duration::from_millis(n * 25);
             let number = h.begin(begin, if n % 2 == 0 { RequestKind::Read } else { RequestKind::Write }, 0);
-            h.end(begin + Duration::from_millis(5), number, RequestOutcome::Answered);
+            h.end(begin + Duration::from_millis(5), number, RequestOutcome::Replied);
             well &= n % 40 != 39 || h.faults(begin + Duration::from_millis(20)).iter().all(Option::is_none);
         }
         well
@@ -340,13 +353,13 @@ mod tests {
         let mut open = Vec::new();
         let named = (20..40).find(|second| {
             if (second - 20) % 3 == 0 {
-                open.drain(..).for_each(|n| h.end(at(*second), n, RequestOutcome::Answered));
+                open.drain(..).for_each(|n| h.end(at(*second), n, RequestOutcome::Replied));
                 open.extend([RequestKind::Read, RequestKind::Write].map(|kind| h.begin(at(*second), kind, 0)));
             }
             h.faults(at(*second))[2].as_ref().is_some_and(|text| text.contains("3.0 s for a read"))
         });
         assert!(named.is_some_and(|second| second <= 26), "{named:?}");
-        open.drain(..).for_each(|n| h.end(at(26), n, RequestOutcome::Answered));
+        open.drain(..).for_each(|n| h.end(at(26), n, RequestOutcome::Replied));
         assert!(is_fast(&mut h, start, 26..40), "it is fast again");
     }
 
@@ -357,7 +370,7 @@ mod tests {
         let begin = start + Duration::from_secs(10);
         let stalled: Vec<u64> = (0..16).map(|_| h.begin(begin, RequestKind::Write, 0)).collect();
         assert_eq!(h.faults(begin + Duration::from_secs(1)), [const { None }; 4]);
-        stalled.into_iter().for_each(|n| h.end(begin + Duration::from_secs(2), n, RequestOutcome::Answered));
+        stalled.into_iter().for_each(|n| h.end(begin + Duration::from_secs(2), n, RequestOutcome::Replied));
         assert_eq!(h.faults(begin + Duration::from_secs(2)), [const { None }; 4]);
         assert!(is_fast(&mut h, start, 12..30));
     }
@@ -367,7 +380,7 @@ mod tests {
         let (mut h, now) = (StoreHealth::default(), Instant::now());
         for i in 0..100 {
             let n = h.begin(now, RequestKind::Read, 0);
-            h.end(now, n, if i < 19 { RequestOutcome::Failed("503".into()) } else { RequestOutcome::Answered });
+            h.end(now, n, if i < 19 { RequestOutcome::Failed("503".into()) } else { RequestOutcome::Replied });
         }
         assert_eq!(h.faults(now), [const { None }; 4]);
         let n = h.begin(now, RequestKind::Read, 0);

@@ -22,9 +22,9 @@ use tokio::time::Instant;
 const LATE_MIN: Duration = Duration::from_millis(50);
 /// Longest time until a repetition is late, too.
 const LATE_MAX: Duration = Duration::from_secs(60);
-/// Answers that must be known before any read is called late: one in a hundred is.
+/// Responses that must be known before any read is called late: one in a hundred is.
 const SAMPLES_MIN: u32 = 100;
-/// At so many answers all counts are halved, so that old ones fade.
+/// At so many responses all counts are halved, so that old ones fade.
 const SAMPLES_MAX: u32 = 4000;
 /// Reads that pay for one repetition: at most 5 % are sent again.
 const PRICE: u32 = 20;
@@ -39,14 +39,14 @@ const BUCKETS: usize = 24;
 /// Number of the first bucket, counted from 1 µs.
 const BUCKET_FIRST: u32 = 28;
 
-/// How long answers took, roughly.
+/// How long responses took, roughly.
 #[derive(Clone, Copy, Default)]
-struct AnswerTimes {
+struct ReplyTimes {
     buckets: [u32; BUCKETS],
     total: u32,
 }
 
-impl AnswerTimes {
+impl ReplyTimes {
     fn add(&mut self, took: Duration) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(2);
         let log = us.ilog2();
@@ -76,7 +76,7 @@ impl AnswerTimes {
 
 #[derive(Default)]
 struct HedgeState {
-    times: [AnswerTimes; SIZES.len() + 1],
+    times: [ReplyTimes; SIZES.len() + 1],
     /// Reads that have not paid for anything yet.
     saved: u32,
     /// When the store last said that it is busy.
@@ -85,9 +85,9 @@ struct HedgeState {
 
 type Get<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 
-/// Sends late range reads of another store again. The second request can only help: its answer counts if it is good and
-/// comes first. Objects are immutable, so both answers are the same. Writes and deletions are sent once, and so are
-/// reads of whole objects: their callers have no room for two bodies.
+/// Sends late range reads of another store again. The second request can only help: its response counts if it is good
+/// and comes first. Objects are immutable, so both responses are the same. Writes and deletions are sent once, and so
+/// are reads of whole objects: their callers have no room for two bodies.
 pub struct Hedged {
     inner: Arc<dyn ObjectStore>,
     state: Mutex<HedgeState>,
@@ -104,12 +104,12 @@ impl Hedged {
     pub fn repeated(&self) -> u64 {
         self.repeated.load(Ordering::Relaxed)
     }
-    /// Reads that such a repetition answered.
+    /// Reads that were served by such a repeated request.
     pub fn won(&self) -> u64 {
         self.won.load(Ordering::Relaxed)
     }
 
-    /// Reads a range by calling `send`, a second time if the answer is late.
+    /// Reads a range by calling `send`, a second time if the response is late.
     async fn read<'a, T>(&self, key: &str, range: &Range<u64>, send: impl Fn() -> Get<'a, T>) -> Result<T, StoreError> {
         let ask = || send().map(|done| self.heed(done));
         let bytes = range.end.saturating_sub(range.start);
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn one_in_a_hundred_is_late() {
-        let mut times = AnswerTimes::default();
+        let mut times = ReplyTimes::default();
         let ms = Duration::from_millis;
         (0..SAMPLES_MIN - 1).for_each(|_| times.add(ms(200)));
         assert_eq!(times.late(), None, "too few");

@@ -9,6 +9,7 @@ pub mod dir;
 pub mod faulty;
 mod health;
 pub mod hedge;
+mod marked;
 pub mod memory;
 pub mod prefixed;
 pub mod probe;
@@ -28,6 +29,8 @@ mod s3_http;
 mod s3_meter;
 #[cfg(feature = "s3")]
 mod s3_query;
+#[cfg(feature = "s3")]
+mod s3_resolver;
 pub(crate) mod sending;
 pub mod source;
 pub mod sources;
@@ -52,14 +55,12 @@ pub use watched::{Reporting, Watched};
 use async_trait::async_trait;
 use bytes::Bytes;
 use coding::{coded_data, coded_metadata};
+use fusefs_types::{Failure, StoreFault, StoreId};
 use fusefs_types::{
-    cluster::{StoreCredentials, StoreKind, StoreRecord, StoreSse},
+    cluster::{StoreCredentials, StoreKind, StoreRecord},
     problems::Problems,
 };
 use std::{ops::Range, path::Path, sync::Arc, time::Duration};
-
-/// How the error of a store begins that is in another region.
-pub const WRONG_REGION: &str = "wrong region or endpoint";
 
 /// Whether a put may replace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +71,7 @@ pub enum PutMode {
     IfAbsent,
 }
 
-/// Why a request to a store failed. The text is for people.
+/// Why a request to a store failed. The text is for users.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// No such key.
@@ -91,10 +92,19 @@ pub enum StoreError {
     /// Cannot be reached: name, connection, TLS.
     #[error("the store cannot be reached: {0}")]
     Unreachable(String),
+    /// The server lacks the volume's marker, which has this key.
+    #[error(
+        "uploads wait, as the store has no {0}: it may be emptied or on another disk. Bring its objects back, or go on \
+         without them: fusefs store probe"
+    )]
+    Unmarked(String),
     /// 503 SlowDown, 429, 500.
     #[error("the store is busy: {0}")]
     Busy(String),
-    /// No answer in time.
+    /// The store has no space left, or the bucket has reached its quota.
+    #[error("the store is full: {0}")]
+    Full(String),
+    /// No response in time.
     #[error("the store did not answer in time: {0}")]
     TimedOut(String),
     /// A body was cut, or is not what was asked for or sent.
@@ -103,21 +113,50 @@ pub enum StoreError {
     /// An encrypted or compressed object is not what was written under its key.
     #[error("the object is damaged, cut or swapped")]
     Damaged,
+    /// The store keeps the object in a storage class or an access tier that cannot be read.
+    #[error("the object is archived; restore it to a storage class that can be read, and stop what archives it")]
+    Archived,
     /// Anything else that a retry does not cure.
     #[error("the store refused: {0}")]
     Refused(String),
+    /// The bucket is in another region, or behind another endpoint.
+    #[error("wrong region or endpoint {0}")]
+    WrongRegion(String),
     /// Wrong configuration or a missing feature of this build.
     #[error("{0}")]
     Config(String),
 }
 
 impl StoreError {
+    /// Its kind, which reports carry.
+    pub fn fault(&self) -> StoreFault {
+        use StoreError::*;
+        match self {
+            NoBucket(_) => StoreFault::NoBucket,
+            Denied(_) | AwaitsKeys(_) => StoreFault::Denied,
+            Unreachable(_) => StoreFault::Unreachable,
+            Busy(_) => StoreFault::Busy,
+            TimedOut(_) => StoreFault::TimedOut,
+            Refused(_) => StoreFault::Refused,
+            WrongRegion(_) => StoreFault::WrongRegion,
+            Unmarked(..) => StoreFault::MarkerMissing,
+            Full(..) => StoreFault::Full,
+            NotFound | Exists | Broken(_) | Damaged | Archived | Config(_) => StoreFault::Other,
+        }
+    }
+
+    /// The same error as a failure of this store.
+    pub fn of(&self, store: StoreId) -> Failure {
+        Failure::of_store(store, self.fault(), self.to_string())
+    }
+
     /// True when waiting may cure it.
     pub fn is_transient(&self) -> bool {
         matches!(
             self,
             StoreError::AwaitsKeys(_)
                 | StoreError::Unreachable(_)
+                | StoreError::Unmarked(_)
                 | StoreError::Busy(_)
                 | StoreError::TimedOut(_)
                 | StoreError::Broken(_)
@@ -226,21 +265,24 @@ pub fn open_for(
 }
 
 /// As [`open_for`], for longer than its keys may last: when they expire, or the store refuses them, `source` has
-/// others.
+/// others. It also follows the record that `source` has, and uploads only beside the marker that this requires.
 pub fn open_renewed(
     record: &StoreRecord,
     keys: StoreKeys,
     salt: u64,
     source: Arc<dyn KeySource>,
 ) -> Result<Arc<dyn ObjectStore>, StoreError> {
-    if record.kind != StoreKind::S3 {
-        return open_for(record, &keys.credentials, salt); // it has no keys
+    if record.kind == StoreKind::Memory {
+        return open_for(record, &keys.credentials, salt); // it has neither keys nor markers
     }
-    let bucket = record.clone();
-    let open = move |credentials: &StoreCredentials, sse: &StoreSse| {
-        open_root(&bucket.with_sse(sse), credentials, Timeouts::default())
+    let first = record.clone();
+    let open = move |credentials: &StoreCredentials, record: Option<&StoreRecord>| {
+        let record = record.unwrap_or(&first);
+        let root = open_root(record, credentials, Timeouts::default())?;
+        let Some(cluster) = record.marker() else { return Ok(root) };
+        Ok(Arc::new(marked::Marked::new(root, data_directory(record), cluster)) as Arc<dyn ObjectStore>)
     };
-    let root = Renewed::with_sse(Box::new(open), (keys.clone(), record.sse()), salt, source)?;
+    let root = Renewed::with_record(Box::new(open), (keys.clone(), Some(record.clone())), salt, source)?;
     coded_data(layered(record, Arc::new(root), salt), record, &keys.credentials)
 }
 
@@ -264,9 +306,14 @@ pub async fn list_all(store: &dyn ObjectStore, prefix: &str) -> Result<Vec<(Stri
     }
 }
 
+/// Where a record has its objects, in the bucket or directory.
+fn data_directory(record: &StoreRecord) -> String {
+    join_prefix(&record.prefix, &record.id.to_string())
+}
+
 /// What stands between this process and the bare store.
 fn layered(record: &StoreRecord, root: Arc<dyn ObjectStore>, salt: u64) -> Arc<dyn ObjectStore> {
-    let below = Arc::new(Prefixed::new(root, &join_prefix(&record.prefix, &record.id.to_string())));
+    let below = Arc::new(Prefixed::new(root, &data_directory(record)));
     let once: Arc<dyn ObjectStore> = match record.kind {
         StoreKind::S3 => Arc::new(Hedged::new(below)),
         StoreKind::Dir | StoreKind::Memory => below, // a second read would wait for the same disk
@@ -281,8 +328,8 @@ pub struct Timeouts {
     pub connect: Duration,
     /// One request, counted from its last progress.
     pub attempt: Duration,
-    /// Longest wait for more of a read's answer; then the connection is taken for dead. On a new one, a slow store has
-    /// all of `attempt`.
+    /// Longest wait for more of a read's response; then the connection is taken for dead. On a new one, a slow store
+    /// has all of `attempt`.
     pub silence: Duration,
 }
 
@@ -291,7 +338,7 @@ impl Default for Timeouts {
         Timeouts {
             connect: Duration::from_secs(3),
             attempt: Duration::from_secs(60),
-            silence: Duration::from_secs(6), // a store without an answer is reported before its reads are sent again
+            silence: Duration::from_secs(6), // an unresponsive store is reported before its reads are sent again
         }
     }
 }
@@ -347,9 +394,8 @@ pub async fn check_part_keys(
     own: &StoreCredentials,
     sts: &fusefs_types::cluster::StoreSts,
     _: u64,
-) -> fusefs_types::cluster::ProbeCheck {
-    let made = part_keys(record, own, sts, false).await;
-    probe::check(fusefs_types::cluster::VOLUME_KEYS_CHECK, true, made.map(|_| String::new()))
+) -> Result<String, StoreError> {
+    part_keys(record, own, sts, false).await.map(|_| String::new())
 }
 
 /// Joins two prefixes without empty components.

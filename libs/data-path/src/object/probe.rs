@@ -1,4 +1,5 @@
-//! Is a store usable, and whose is it? The masters ask before they add it, and show the answers to people.
+//! Checks whether a store is usable, and whose it is. The masters probe it before they add it, and show the results to
+//! operators.
 
 mod sse_advice;
 
@@ -11,7 +12,7 @@ use fusefs_types::{
 use std::{future::Future, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// Object at a store's prefix that names its owner (PROTOCOL 1).
+/// Object at a store's prefix that names its owner (PROTOCOL 1). Another one is beside each volume's objects.
 pub const MARKER: &str = "fusefs-marker";
 /// Creators that race for one key in the conditional-create check.
 const RACERS: u32 = 8;
@@ -23,7 +24,7 @@ const CHAIN_MAX: Duration = Duration::from_secs(5);
 /// Pauses before tries to delete what a probe left.
 const TIDY_AFTER: [Duration; 3] = [Duration::from_secs(5), Duration::from_secs(30), Duration::from_secs(180)];
 
-/// Timeouts of probes: people wait for the result.
+/// Timeouts of probes: an operator waits for the result.
 pub const PROBE_TIMEOUTS: Timeouts =
     Timeouts { connect: Duration::from_secs(2), attempt: Duration::from_secs(4), silence: Duration::from_secs(4) };
 
@@ -100,7 +101,13 @@ async fn run(store: &Arc<dyn ObjectStore>, nonce: u64, checks: &mut Vec<ProbeChe
     checks.push(check("list", true, listed(store, &key).await));
     if store.keeps_versions() {
         let text = "the bucket keeps versions, so deleted objects take space until a lifecycle rule expires them";
-        checks.push(ProbeCheck { name: "frees-space".into(), ok: false, required: false, detail: text.into() });
+        checks.push(ProbeCheck {
+            name: "frees-space".into(),
+            ok: false,
+            required: false,
+            detail: text.into(),
+            fault: None,
+        });
     }
     checks.push(conditional(store, nonce).await);
     let keys = [key, format!("fusefs-probe/{nonce:016x}/b"), format!("fusefs-probe/{nonce:016x}/c")];
@@ -142,7 +149,7 @@ pub async fn other_region(_: &StoreRecord, _: &StoreCredentials) -> Option<Strin
 /// The record with the region that its store names, if the store refuses the one that it has. Writes nothing.
 pub async fn with_own_region(r: StoreRecord, c: &StoreCredentials) -> StoreRecord {
     let Ok(store) = open_prefix(&r, c) else { return r };
-    let is_refused = store.list(MARKER, None, 1).await.is_err_and(|e| e.to_string().contains(super::WRONG_REGION));
+    let is_refused = matches!(store.list(MARKER, None, 1).await, Err(StoreError::WrongRegion(_)));
     let region = if is_refused { other_region(&r, c).await } else { None };
     StoreRecord { region: region.unwrap_or(r.region), ..r }
 }
@@ -192,7 +199,7 @@ async fn retry_once<T, F: Future<Output = Result<T, StoreError>>>(mut f: impl Fn
     }
 }
 
-/// For requests to a store that has answered before: so a connection that breaks says nothing about the store.
+/// For requests to a store that has responded before, so that a connection that breaks says nothing about the store.
 async fn tried<T, F: Future<Output = Result<T, StoreError>>>(
     tries: u32,
     mut f: impl FnMut() -> F,
@@ -215,11 +222,12 @@ fn same(got: &[u8], want: &[u8]) -> Result<String, StoreError> {
 }
 
 pub(super) fn check(name: &str, required: bool, r: Result<String, StoreError>) -> ProbeCheck {
+    let fault = r.as_ref().err().map(StoreError::fault);
     let (ok, detail) = match r {
         Ok(d) => (true, d),
         Err(e) => (false, e.to_string()),
     };
-    ProbeCheck { name: name.into(), ok, required, detail }
+    ProbeCheck { name: name.into(), ok, required, detail, fault }
 }
 
 /// Owner named by the marker, None without one. `store` is rooted at the record's prefix ([`open_prefix`]).
@@ -229,7 +237,7 @@ pub async fn read_marker(store: &dyn ObjectStore) -> Result<Option<ClusterId>, S
 
 /// As [`read_marker`], with the marker's generation, which each restore raises.
 pub async fn read_ownership(store: &dyn ObjectStore) -> Result<Option<(ClusterId, u64)>, StoreError> {
-    let body = match store.get(MARKER, None).await {
+    let body = match retry_once(|| store.get(MARKER, None)).await {
         Ok(b) => b,
         Err(StoreError::NotFound) => return Ok(None),
         Err(e) => return Err(e),

@@ -162,7 +162,7 @@ impl ObjectStore for Retrying {
         let (inner, body) = (&self.inner, &body);
         self.run("put", key, |n| async move {
             match inner.put_parts(key, body.clone(), mode).await {
-                // An earlier attempt may have got through with its answer lost: the same bytes mean that it has.
+                // An earlier attempt may have got through with its response lost: the same bytes mean that it has.
                 Err(StoreError::Exists) if n > 0 => {
                     if body.is(&inner.get(key, None).await?) {
                         Ok(())

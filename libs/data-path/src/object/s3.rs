@@ -14,6 +14,7 @@ use super::{
     s3_http::{TokioTimer, http_client},
     s3_meter::UploadMeter,
     s3_query::PlainQuery,
+    s3_resolver::StoreResolver,
     sending::Sending,
 };
 use async_trait::async_trait;
@@ -52,7 +53,7 @@ const DELETE_PARALLEL: usize = 16;
 const BODY_MAX: u64 = 2 * limits::OBJECT_BYTES_MAX as u64;
 /// Storage classes whose objects cannot be read.
 const ARCHIVES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
-/// Keys in one ListObjectsV2 answer (limit of the API).
+/// Keys in one ListObjectsV2 response (limit of the API).
 const LIST_PAGE: usize = 1000;
 
 /// Bytes per second of an upload that is only slow. One that takes longer may have met a dead connection.
@@ -65,7 +66,7 @@ const FRESH: Duration = Duration::from_secs(1);
 ///
 /// A retry must not wait on the connection that failed, nor on one that died with it: when a firewall or a balancer has
 /// forgotten the connections, each looks well until it is used. The SDK does little about that, with retries of its own
-/// or without: it drops the connection of an answer that is a transient error (5xx), and HTTP/1 closes that of a
+/// or without: it drops the connection of a response that is a transient error (5xx), and HTTP/1 closes that of a
 /// request that was given up. It keeps all others, and an HTTP/2 connection (one for all requests) also after timeouts.
 /// So after a timeout or a failed connection the store takes a new client, which has no connections; requests under way
 /// end on theirs.
@@ -86,23 +87,24 @@ pub struct S3Store {
     names: StoreNames,
     attempt: Duration,
     silence: Duration,
-    /// Held by the write that is being sent twice. Uploads side by side share a slow wire, and all are late on it: only
+    /// Held by the write that is being sent twice. Uploads side by side share a slow link, and all are late on it: only
     /// one at a time may add to that.
     twice: Mutex<()>,
     /// Steps while uploads move over a slow link. Then a late one only waits for the others.
     uploads: Headway,
     endpoint: String,
+    resolver: StoreResolver,
     signing: Signing,
     headers: UploadHeaders,
     /// See [`StoreCredentials::authorities`].
     authorities: String,
     /// What the store said when it refused to delete in bulk.
     no_bulk: OnceLock<String>,
-    /// The answer to an upload has named a version.
+    /// The response to an upload has named a version.
     versions: AtomicBool,
 }
 
-/// How a read waits for its answer.
+/// How a read waits for its response.
 struct Wait<'a> {
     store: &'a S3Store,
     line: &'a Arc<Line>,
@@ -112,8 +114,8 @@ struct Wait<'a> {
 }
 
 impl Wait<'_> {
-    /// The next part of the answer. When nothing comes for `silence`, the store gives up all connections, and the read
-    /// ends: its retry gets a new connection. A read that began on new ones waits on: then it is the store that is
+    /// The next part of the response. When nothing comes for `silence`, the store gives up all connections, and the
+    /// read ends: its retry gets a new connection. A read that began on new ones waits on: then it is the store that is
     /// slow.
     async fn next<T>(&self, part: impl Future<Output = T>) -> Result<T, StoreError> {
         tokio::pin!(part);
@@ -155,11 +157,12 @@ impl S3Store {
         }
         let token = (!c.session_token.is_empty()).then(|| c.session_token.clone());
         let region = if r.region.is_empty() { "us-east-1" } else { &r.region };
+        let resolver = StoreResolver::new(&r.endpoint);
         let mut config = aws_sdk_s3::Config::builder()
             .behavior_version(BehaviorVersion::latest())
             .region(Region::new(region.to_string()))
             .force_path_style(r.path_style)
-            .http_client(http_client(&r.endpoint, &c.authorities))
+            .http_client(http_client(&r.endpoint, &c.authorities, resolver.clone()))
             .interceptor(ClosingStore::default())
             .interceptor(PlainQuery)
             .sleep_impl(aws_sdk_s3::config::SharedAsyncSleep::new(TokioTimer))
@@ -183,6 +186,7 @@ impl S3Store {
             twice: Mutex::new(()),
             uploads: Headway::default(),
             endpoint: r.endpoint.clone(),
+            resolver,
             signing: Signing::new(&r.endpoint),
             headers: UploadHeaders::new(r)?,
             authorities: c.authorities.clone(),
@@ -198,7 +202,7 @@ impl S3Store {
         let refusal = Deadline::after(self.attempt).wait(call).await?.err()?;
         let named = refusal.raw_response()?.headers().get("x-amz-bucket-region").map(String::from);
         named.or_else(|| match self.names.explain(refusal) {
-            StoreError::Config(why) => Some(constrained_region(&why).unwrap_or_else(|| "us-east-1".into())),
+            StoreError::WrongRegion(why) => Some(constrained_region(&why).unwrap_or_else(|| "us-east-1".into())),
             _ => None,
         })
     }
@@ -207,8 +211,8 @@ impl S3Store {
     pub(super) async fn written_at(&self, key: &str) -> Result<Option<u64>, StoreError> {
         let line = self.line();
         let call = line.client.get_object().bucket(&self.names.bucket).key(key).range("bytes=0-0").send();
-        let answer = self.within(&line, async { call.await.map_err(|e| self.names.explain(e)) }).await?;
-        Ok(answer.last_modified.and_then(|at| at.as_nanos().try_into().ok()))
+        let reply = self.within(&line, async { call.await.map_err(|e| self.names.explain(e)) }).await?;
+        Ok(reply.last_modified.and_then(|at| at.as_nanos().try_into().ok()))
     }
 
     fn line(&self) -> Arc<Line> {
@@ -220,7 +224,7 @@ impl S3Store {
         if failed.since.elapsed() < FRESH || !Arc::ptr_eq(&self.line.read(), failed) {
             return;
         }
-        let http = http_client(&self.endpoint, &self.authorities);
+        let http = http_client(&self.endpoint, &self.authorities, self.resolver.clone());
         let config = failed.client.config().to_builder().http_client(http).build();
         let fresh = Line::new(Client::from_conf(config));
         let mut line = self.line.write();
@@ -250,7 +254,7 @@ impl S3Store {
         if matches!(done, Err(StoreError::TimedOut(_) | StoreError::Unreachable(_))) {
             self.renew(line);
         }
-        done
+        self.resolver.explain(done).await
     }
 
     /// The end of a write that was sent twice: the object may exist because the other copy got through.
@@ -261,7 +265,7 @@ impl S3Store {
         }
     }
 
-    /// Whether a refused object is missing. Keys that may list only a part of the bucket get the same answer from AWS
+    /// Whether a refused object is missing. Keys that may list only a part of the bucket get the same response from AWS
     /// for both.
     async fn is_missing(&self, key: &str) -> bool {
         let listed = self.list(key, None, 1).await;
@@ -317,7 +321,7 @@ impl S3Store {
         }
         match self.while_moving(line, &own, async { call.send().await.map_err(|e| self.names.explain(e)) }).await {
             Ok(stored) => {
-                // A body that fits into the socket's buffers shows a slow link only by its late answer.
+                // A body that fits into the socket's buffers shows a slow link only by its late response.
                 if begun.elapsed() >= self.silence / 2 {
                     self.uploads.step();
                 }
@@ -414,7 +418,7 @@ impl S3Store {
         }
         let wait = self.wait_on(&line);
         let read = self.while_moving(&line, &wait.headway, async {
-            let answer = match wait.next(call.send()).await? {
+            let reply = match wait.next(call.send()).await? {
                 Ok(a) => a,
                 Err(e) if e.raw_response().is_some_and(|r| r.status().as_u16() == 416) => {
                     return Ok(ObjectBody::default());
@@ -422,9 +426,9 @@ impl S3Store {
                 Err(e) => return Err(self.names.explain(e)),
             };
             // A server that ignores Range sends the whole object.
-            let sent = range.as_ref().filter(|_| answer.content_range.is_some());
+            let sent = range.as_ref().filter(|_| reply.content_range.is_some());
             let most = sent.map_or(BODY_MAX, |r| r.end - r.start);
-            let body = |part| Self::body(&wait, answer.body, answer.content_length, most, part);
+            let body = |part| Self::body(&wait, reply.body, reply.content_length, most, part);
             if range.is_none() || sent.is_some() {
                 return body(part).await;
             }
@@ -437,7 +441,7 @@ impl S3Store {
         if missing { Err(StoreError::NotFound) } else { read }
     }
 
-    /// The body of an answer, at most `most` bytes: a store (or a proxy's page) that sends more is cut off.
+    /// The body of a response, at most `most` bytes: a store (or a proxy's page) that sends more is cut off.
     async fn body(
         wait: &Wait<'_>,
         mut stream: ByteStream,
@@ -464,7 +468,7 @@ impl ObjectStore for S3Store {
         self.put_parts(key, body.into(), mode).await
     }
 
-    /// A write without an answer, while no upload moves, is sent again over new connections while the first goes on.
+    /// A write without a response, while no upload moves, is sent again over new connections while the first goes on.
     /// Whichever is stored first counts: the bytes are the same.
     async fn put_parts(&self, key: &str, body: ObjectBody, mode: PutMode) -> Result<(), StoreError> {
         check_key(key)?;
@@ -555,24 +559,24 @@ impl ObjectStore for S3Store {
                 .set_continuation_token(token.clone())
                 .max_keys(page as i32)
                 .send();
-            let answer = self.within(&line, async { call.await.map_err(|e| self.names.explain(e)) }).await;
-            let answer = answer.map_err(|e| match e {
+            let reply = self.within(&line, async { call.await.map_err(|e| self.names.explain(e)) }).await;
+            let reply = reply.map_err(|e| match e {
                 StoreError::NotFound => {
                     StoreError::NoBucket(format!("the bucket {:?} does not exist", self.names.bucket))
                 }
                 e => e,
             })?;
-            for o in answer.contents() {
+            for o in reply.contents() {
                 let Some(key) = o.key() else { continue };
                 let is_archived = o.storage_class().is_some_and(|class| ARCHIVES.contains(&class.as_str()));
                 found.push((key.to_string(), o.size().filter(|_| !is_archived).unwrap_or(0).max(0) as u64));
             }
-            if !paging::is_truncated(answer.is_truncated, answer.next_continuation_token()) {
+            if !paging::is_truncated(reply.is_truncated, reply.next_continuation_token()) {
                 break;
             }
             // A page may be empty although more follow.
             let last = found.last().map(|(k, _)| k.clone()).or_else(|| after.clone());
-            let next = (last, answer.next_continuation_token.filter(|token| !token.is_empty()));
+            let next = (last, reply.next_continuation_token.filter(|token| !token.is_empty()));
             if (&next.0, &next.1) == (&after, &token) {
                 return Err(StoreError::Broken("a listing does not get any further".into()));
             }

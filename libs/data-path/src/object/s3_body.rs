@@ -33,7 +33,7 @@ impl Signing {
     pub fn signs(&self) -> bool {
         self.0.load(Ordering::Relaxed) == SIGNED
     }
-    /// Whether the answer to an upload without a signed payload may mean that the store wants one.
+    /// Whether the response to an upload without a signed payload may mean that the store wants one.
     pub fn may_insist(&self, done: &Result<(), StoreError>) -> bool {
         match done {
             Ok(()) => {

@@ -1,6 +1,6 @@
-//! The errors of the S3 SDK, in words for people.
+//! Turns the errors of the S3 SDK into messages for users.
 
-use super::{StoreError, WRONG_REGION};
+use super::StoreError;
 use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use aws_smithy_runtime_api::client::orchestrator::HttpResponse;
 use std::error::Error;
@@ -51,6 +51,9 @@ impl StoreNames {
         match (status, code) {
             (_, "NoSuchBucket") => StoreError::NoBucket(format!("the bucket {bucket:?} does not exist ({text})")),
             (_, "NoSuchKey") => StoreError::NotFound,
+            (_, "InvalidObjectState") => StoreError::Archived,
+            // The codes are Ceph's and MinIO's for a quota.
+            (507, _) | (_, "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded") => StoreError::Full(text),
             (412, _) | (_, "PreconditionFailed") => StoreError::Exists,
             (409, "ConditionalRequestConflict" | "OperationAborted") => StoreError::Busy(text),
             // The others are versitygw's and Ceph's words for it.
@@ -60,14 +63,15 @@ impl StoreNames {
             (_, "SignatureDoesNotMatch") => {
                 StoreError::Denied(format!("the secret key of access key {key:?} is wrong ({text})"))
             }
-            (_, "RequestTimeTooSkewed") => StoreError::Denied(format!("this machine's clock is wrong ({text})")),
+            // The SDK has learnt the store's time from this reply, and signs the next request with it.
+            (_, "RequestTimeTooSkewed") => StoreError::Busy(format!("this machine's clock is wrong ({text})")),
             (_, "ExpiredToken") => StoreError::Denied(format!("the session token has expired ({text})")),
             (404, "" | "NotFound") => StoreError::NotFound,
             (401 | 403, _) => {
                 StoreError::Denied(format!("access key {key:?} may not do this in bucket {bucket:?} ({text})"))
             }
             (301 | 307 | 308, _) | (400, "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException") => {
-                StoreError::Config(format!("{WRONG_REGION} for bucket {bucket:?} ({text})"))
+                StoreError::WrongRegion(format!("for bucket {bucket:?} ({text})"))
             }
             (408 | 429 | 500..=599, _) | (_, "RequestTimeout") if status != 501 => StoreError::Busy(text),
             // What has arrived is not what was sent.
@@ -96,4 +100,16 @@ pub(super) fn chain(e: &dyn Error) -> String {
         at = s.source();
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archived_object_is_not_blamed_on_the_access_key() {
+        let names = StoreNames { bucket: "bucket".into(), access_key: "key".into() };
+        assert_eq!(names.explain_code(403, "InvalidObjectState", None), StoreError::Archived);
+        assert!(matches!(names.explain_code(403, "AccessDenied", None), StoreError::Denied(_)));
+    }
 }

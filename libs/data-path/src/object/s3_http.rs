@@ -1,6 +1,6 @@
 //! The HTTP client and the timer that the SDK's clients use.
 
-use super::s3_body::is_private;
+use super::{s3_body::is_private, s3_resolver::StoreResolver};
 use aws_smithy_http_client::{
     Builder, Connector,
     proxy::ProxyConfig,
@@ -12,11 +12,13 @@ use std::time::Duration;
 /// The client for an endpoint; empty = AWS. It uses the proxy that the environment names, but not for a host of
 /// this machine or of a private network. It trusts `authorities` (PEM; the master has checked them) besides those that
 /// this machine trusts.
-pub(super) fn http_client(endpoint: &str, authorities: &str) -> SharedHttpClient {
+pub(super) fn http_client(endpoint: &str, authorities: &str, resolver: StoreResolver) -> SharedHttpClient {
     let is_near =
         endpoint.split_once("://").is_some_and(|(_, authority)| is_private(authority) || is_internal(authority));
     let proxy = if is_near { ProxyConfig::disabled() } else { ProxyConfig::from_env() };
-    client((!endpoint.starts_with("http://")).then(|| trust(authorities)), proxy)
+    // Only the SDK's TLS connector takes a resolver. It speaks plain HTTP too, for which no certificates are loaded.
+    let none = || tls::TlsContext::builder().with_trust_store(tls::TrustStore::empty()).build().unwrap_or_default();
+    client(if endpoint.starts_with("http://") { none() } else { trust(authorities) }, proxy, resolver)
 }
 
 /// Whether the host has a name that the public DNS cannot have.
@@ -32,7 +34,7 @@ pub(super) fn chain_client() -> SharedHttpClient {
     let variable = |names: [&str; 2]| names.into_iter().find_map(|name| std::env::var(name).ok());
     let proxy = variable(["HTTPS_PROXY", "https_proxy"]).and_then(|url| ProxyConfig::https(url.as_str()).ok());
     let proxy = proxy.map(|proxy| proxy.no_proxy(variable(["NO_PROXY", "no_proxy"]).unwrap_or_default()));
-    client(Some(trust("")), proxy.unwrap_or_else(ProxyConfig::disabled))
+    client(trust(""), proxy.unwrap_or_else(ProxyConfig::disabled), StoreResolver::default())
 }
 
 fn trust(authorities: &str) -> tls::TlsContext {
@@ -47,15 +49,13 @@ fn trust(authorities: &str) -> tls::TlsContext {
 }
 
 /// rustls with ring, or plain TCP.
-fn client(tls: Option<tls::TlsContext>, proxy: ProxyConfig) -> SharedHttpClient {
+fn client(tls: tls::TlsContext, proxy: ProxyConfig, resolver: StoreResolver) -> SharedHttpClient {
     Builder::new().build_with_connector_fn(move |settings, components| {
         let mut builder = Connector::builder().proxy_config(proxy.clone());
         builder.set_connector_settings(settings.cloned());
         builder.set_sleep_impl(components.and_then(|components| components.sleep_impl()));
-        match tls.clone() {
-            Some(context) => builder.tls_provider(tls::Provider::Rustls(CryptoMode::Ring)).tls_context(context).build(),
-            None => builder.build_http(),
-        }
+        let builder = builder.tls_provider(tls::Provider::Rustls(CryptoMode::Ring)).tls_context(tls.clone());
+        builder.build_with_resolver(resolver.clone())
     })
 }
 

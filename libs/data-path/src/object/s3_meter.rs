@@ -16,14 +16,14 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// A body that takes longer to hand over waits for the link. A faster one proves nothing: buffers take it also when the
-/// store hangs.
+/// A body that takes longer to pass to the HTTP client waits for the link. A faster one proves nothing: buffers take it
+/// also when the store hangs.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 /// Largest frames before and after that. The HTTP client buffers 16, and their way to the store cannot be seen.
 const FAST_FRAME_BYTES: usize = 256 << 10;
 const SLOW_FRAME_BYTES: usize = 4 << 10;
 
-/// The body of one attempt, and who hears of its progress.
+/// The body of one attempt, and where its progress is reported.
 #[derive(Clone, Debug)]
 pub(super) struct UploadMeter {
     pub body: ObjectBody,

@@ -1,4 +1,4 @@
-//! What the store tells the task that waits for a put, through all the layers between them.
+//! What the store reports to the task that waits for a put, through all the layers between them.
 
 use fusefs_deadline::Headway;
 use std::sync::{
@@ -27,7 +27,7 @@ impl Sending {
     }
 
     /// Waits for a put, and says whether its body was sent twice. Then the store may execute the copy that it has not
-    /// answered when the object has been deleted, and only a sweep finds what that leaves.
+    /// responded to after the object has been deleted, and only a sweep finds what that leaves.
     pub async fn watch<T>(self: &Arc<Self>, put: impl Future<Output = T>) -> (T, bool) {
         (SENDING.scope(self.clone(), put).await, self.twice.swap(false, Relaxed))
     }

@@ -29,7 +29,7 @@ type AskAccess = dyn Fn(String) -> BoxFuture<'static, Result<SourceAccess, NoKey
 #[derive(Default)]
 struct OpenSource {
     present: Mutex<Option<(SourceAccess, Arc<dyn SourceStore>)>>,
-    /// When the last question ended, and how. Locked during a question.
+    /// When the last query ended, and how. Locked during a query.
     asked: tokio::sync::Mutex<Option<(Instant, Result<Arc<dyn SourceStore>, StoreError>)>>,
 }
 
@@ -69,21 +69,21 @@ impl Sources {
     async fn reopen(&self, name: &str, source: &OpenSource) -> Result<Arc<dyn SourceStore>, StoreError> {
         let (begun, mut asked) = (Instant::now(), source.asked.lock().await);
         match &*asked {
-            Some((ended, answer)) if *ended > begun => return answer.clone(),
+            Some((ended, reply)) if *ended > begun => return reply.clone(),
             Some((ended, _)) => sleep_until(*ended + ASK_AGAIN).await,
             None => {}
         }
         let refused =
             |why: NoKeys| if why.unknown { StoreError::AwaitsKeys(why.text) } else { StoreError::Denied(why.text) };
-        let answer = (self.ask)(name.to_owned()).await.map_err(refused).and_then(|access| {
+        let reply = (self.ask)(name.to_owned()).await.map_err(refused).and_then(|access| {
             let mut present = source.present.lock();
             let same = present.as_ref().filter(|(old, _)| *old == access).map(|(_, store)| store.clone());
             let store = same.map_or_else(|| open(&access), Ok)?;
             *present = Some((access, store.clone()));
             Ok(store)
         });
-        *asked = Some((Instant::now(), answer.clone()));
-        answer
+        *asked = Some((Instant::now(), reply.clone()));
+        reply
     }
 
     /// The source at its present address, if that is known soon. An earlier address may have been emptied.
@@ -91,7 +91,7 @@ impl Sources {
         let present = async {
             let recent = source.asked.lock().await.clone().filter(|(ended, _)| ended.elapsed() < ASK_AGAIN);
             match recent {
-                Some((_, answer)) => answer,
+                Some((_, reply)) => reply,
                 None => self.reopen(name, source).await,
             }
         };

@@ -3,7 +3,7 @@
 
 use super::{
     ObjectStore, PutMode, StoreError, join_prefix, open_prefix,
-    probe::{MARKER, PROBE_TIMEOUTS, check},
+    probe::{MARKER, PROBE_TIMEOUTS},
     s3_errors::chain,
     s3_http::{TokioTimer, http_client},
 };
@@ -16,12 +16,12 @@ use aws_sdk_sts::{
 use aws_smithy_runtime_api::client::orchestrator::HttpResponse;
 use aws_smithy_types::{retry::RetryConfig, timeout::TimeoutConfig};
 use bytes::Bytes;
-use fusefs_types::cluster::{ProbeCheck, StoreCredentials, StoreRecord, StoreSts, VOLUME_KEYS_CHECK};
+use fusefs_types::cluster::{StoreCredentials, StoreRecord, StoreSts};
 use std::time::Duration;
 
 /// How long keys of a role are good, in seconds: for longer not every role gives them.
 const ROLE_KEYS_S: i32 = 3600;
-/// The same for keys of a user. Mounts go on with them while no master answers.
+/// How long keys of a user are good, in seconds. Mounts go on with them while no master responds.
 const USER_KEYS_S: i32 = 12 * 3600;
 /// Longest that a check of such keys takes.
 const CHECK_MAX: Duration = Duration::from_secs(8);
@@ -91,7 +91,7 @@ async fn assume_role(
         .behavior_version(BehaviorVersion::latest())
         .credentials_provider(Credentials::new(&own.access_key, &own.secret_key, token, None, "fusefs"))
         .region(Region::new(region.to_string()))
-        .http_client(http_client(endpoint, &own.authorities))
+        .http_client(http_client(endpoint, &own.authorities, super::s3_resolver::StoreResolver::new(endpoint)))
         .sleep_impl(SharedAsyncSleep::new(TokioTimer))
         .retry_config(RetryConfig::disabled())
         .timeout_config(times.build());
@@ -101,9 +101,9 @@ async fn assume_role(
     let role = (!sts.role.is_empty()).then(|| sts.role.clone());
     let life_s = if role.is_some() { ROLE_KEYS_S } else { USER_KEYS_S };
     let call = Client::from_conf(config.build()).assume_role().set_role_arn(role).role_session_name("fusefs");
-    let answer = call.policy(policy).duration_seconds(life_s).send().await.map_err(explain)?;
-    let keys = answer.credentials.filter(|keys| !keys.access_key_id.is_empty() && !keys.session_token.is_empty());
-    let keys = keys.ok_or_else(|| StoreError::Broken("the STS answers without keys".into()))?;
+    let reply = call.policy(policy).duration_seconds(life_s).send().await.map_err(explain)?;
+    let keys = reply.credentials.filter(|keys| !keys.access_key_id.is_empty() && !keys.session_token.is_empty());
+    let keys = keys.ok_or_else(|| StoreError::Refused("the STS answers without keys".into()))?;
     Ok(StoreCredentials {
         access_key: keys.access_key_id,
         secret_key: keys.secret_access_key,
@@ -124,6 +124,7 @@ fn explain(e: SdkError<AssumeRoleError, HttpResponse>) -> StoreError {
         text += "; under EKS Pod Identity, set disableSessionTags in the masters' association";
     }
     match (status, code) {
+        (501, _) => StoreError::Refused(text), // the store has no STS
         (429 | 500..=599, _) | (_, "Throttling" | "ThrottlingException" | "RequestLimitExceeded") => {
             StoreError::Busy(text)
         }
@@ -134,10 +135,14 @@ fn explain(e: SdkError<AssumeRoleError, HttpResponse>) -> StoreError {
 
 /// Whether the STS gives keys for a part of the store, and these open nothing beside it. `nonce` is as in
 /// [`super::probe`].
-pub async fn check_part_keys(record: &StoreRecord, own: &StoreCredentials, sts: &StoreSts, nonce: u64) -> ProbeCheck {
+pub async fn check_part_keys(
+    record: &StoreRecord,
+    own: &StoreCredentials,
+    sts: &StoreSts,
+    nonce: u64,
+) -> Result<String, StoreError> {
     let checked = tokio::time::timeout(CHECK_MAX, try_part_keys(record, own, sts, nonce)).await;
-    let late = || Err(StoreError::TimedOut(format!("{} s", CHECK_MAX.as_secs())));
-    check(VOLUME_KEYS_CHECK, true, checked.unwrap_or_else(|_| late()))
+    checked.map_err(|_| StoreError::TimedOut(format!("{} s", CHECK_MAX.as_secs())))?
 }
 
 async fn try_part_keys(

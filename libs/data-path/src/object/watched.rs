@@ -13,7 +13,7 @@ use tokio::{runtime::Handle, task::AbortHandle, time::Instant};
 
 /// Key of all faults of an object store.
 const FAULT: &str = "store";
-/// A store that has given no answer for so long is worth a line in the log.
+/// A store that has not responded for so long is worth a line in the log.
 const LONG: Duration = Duration::from_secs(10);
 
 /// Follows the reads and writes of another store. Below the retries, so that each failure counts, and above the hedges,
@@ -37,8 +37,8 @@ struct WatchState {
     outage: Outage,
 }
 
-/// Time in which the store is asked and gives no good answer. However many requests wait, the log has one line when it
-/// is long, and one when it is over.
+/// Time in which the store gets requests and gives no good response. However many requests wait, the log has one line
+/// when it is long, and one when it is over.
 #[derive(Default)]
 struct Outage {
     since: Option<Instant>,
@@ -87,8 +87,8 @@ pub struct Reporting {
 }
 
 impl Reporting {
-    /// An answer has turned out to have wrong or too few bytes: only its reader can tell.
-    pub(crate) fn wrong_answer(&self) {
+    /// A response has turned out to have wrong or too few bytes: only its reader can tell.
+    pub(crate) fn wrong_reply(&self) {
         let mut state = self.shared.state.lock();
         state.health.fail(Instant::now(), "an answer had other bytes than were stored".into());
     }
@@ -114,7 +114,7 @@ impl Drop for Request<'_> {
     fn drop(&mut self) {
         let outcome = std::mem::take(&mut self.outcome);
         let mut state = self.shared.state.lock();
-        if matches!(outcome, RequestOutcome::Answered) {
+        if matches!(outcome, RequestOutcome::Replied) {
             state.outage.end();
         }
         state.health.end(Instant::now(), self.number, outcome);
@@ -145,7 +145,7 @@ impl StoreWatch {
         let faults = health.faults(Instant::now());
         let on = health.is_busy() || faults.iter().any(Option::is_some);
         if health.is_busy() {
-            outage.since.get_or_insert_with(Instant::now); // these requests were under way at the last answer
+            outage.since.get_or_insert_with(Instant::now); // these requests were in flight at the last response
         }
         outage.lasts(faults.iter().flatten().next());
         for (subject, text) in SUBJECTS.iter().zip(faults) {
@@ -183,8 +183,9 @@ impl Watched {
         let mut request = self.shared.begin(kind, bytes);
         let done = work.await;
         request.outcome = match &done {
-            Ok(_) | Err(StoreError::NotFound | StoreError::Exists) => RequestOutcome::Answered,
+            Ok(_) | Err(StoreError::NotFound | StoreError::Exists) => RequestOutcome::Replied,
             Err(e @ StoreError::TimedOut(_)) => RequestOutcome::TimedOut(e.to_string()),
+            Err(e @ StoreError::Unmarked(_)) => RequestOutcome::Blocked(e.to_string()),
             Err(e) => RequestOutcome::Failed(e.to_string()),
         };
         done

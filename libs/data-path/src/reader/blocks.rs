@@ -89,7 +89,7 @@ pub struct ReadStats {
 
 pub(crate) struct Blocks {
     store: Arc<dyn ObjectStore>,
-    /// Hears of answers with wrong bytes, while the data path reports faults of the store.
+    /// Is notified of responses with wrong bytes, while the data path reports faults of the store.
     reporting: Weak<Reporting>,
     disk: Option<Arc<DiskCache>>,
     /// Each for a part of all objects: many small files share one, and its frames are fetched once.
@@ -330,7 +330,7 @@ impl Blocks {
             // If this repeats, the read fails, and the reader reports it.
             self.stats.corrupt.fetch_add(1, Ordering::Relaxed);
             if let Some(reporting) = self.reporting.upgrade() {
-                reporting.wrong_answer();
+                reporting.wrong_reply();
             }
         }
         Err(wrong)

@@ -14,7 +14,7 @@ const EXTENT_COST: u64 = 96;
 const WINDOW_COST: u64 = 128;
 /// Charge of one file.
 const FILE_COST: u64 = 512;
-/// First window asked for, and alignment of windows. An answer with many inline bytes ends earlier.
+/// First window requested, and alignment of windows. A reply with many inline bytes ends earlier.
 pub(super) const WINDOW_FIRST: u64 = 4 << 20;
 /// Window of files without inline bytes.
 const WINDOW_PLAIN: u64 = 64 << 20;
@@ -23,7 +23,7 @@ const WINDOW_PLAIN: u64 = 64 << 20;
 const NARROW_ABOVE: u64 = 64 << 10;
 /// The first window of such a file after each change. Each further one is twice as wide.
 const WINDOW_NARROW: u64 = 16 << 10;
-/// The widest window with inline bytes of a file that exceeds the cache. With its alignment it fits one answer.
+/// The widest window with inline bytes of a file that exceeds the cache. With its alignment it fits one reply.
 const WINDOW_TRIMMED_MAX: u64 = INLINE_REPLY_BYTES_MAX / 2;
 /// Files with narrow windows.
 const NARROW_FILES: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
@@ -68,9 +68,9 @@ pub(super) struct MapView {
 #[derive(Default)]
 struct MapFetches {
     fetches: u32,
-    /// [`Maps::turn`] when the file was forgotten last: answers to earlier questions are void.
+    /// [`Maps::turn`] when the file was forgotten last: replies to earlier queries are void.
     forgotten: u64,
-    /// Newest version seen meanwhile: answers with an older one are void.
+    /// Newest version seen meanwhile: replies with an older one are void.
     newest: Hlc,
 }
 
@@ -159,8 +159,8 @@ impl MapCache {
         (window, maps.turn)
     }
 
-    /// Ends a fetch that began at `turn`. Its answer is kept unless the file changed meanwhile.
-    pub fn end(&self, ino: Ino, offset: u64, turn: u64, answer: Option<&ExtentMap>) {
+    /// Ends a fetch that began at `turn`. Its reply is kept unless the file changed meanwhile.
+    pub fn end(&self, ino: Ino, offset: u64, turn: u64, reply: Option<&ExtentMap>) {
         let mut maps = self.maps.lock();
         let Some(p) = maps.pending.get_mut(&ino) else { return };
         p.fetches -= 1;
@@ -168,14 +168,14 @@ impl MapCache {
         if is_last {
             maps.pending.remove(&ino);
         }
-        if let Some(a) = answer.filter(|a| forgotten <= turn && a.attr.change >= newest) {
+        if let Some(a) = reply.filter(|a| forgotten <= turn && a.attr.change >= newest) {
             maps.insert(ino, offset, a);
             maps.shrink(self.budget, ino, offset);
             maps.follow(self.budget, ino, offset..a.end, !a.inline.is_empty());
         }
     }
 
-    /// Forgets a file, and the answers of fetches that are under way.
+    /// Forgets a file, and the replies to fetches that are under way.
     pub fn drop_file(&self, ino: Ino) {
         self.keep_only(ino, None);
     }
@@ -217,7 +217,7 @@ impl Maps {
 
     fn insert(&mut self, ino: Ino, offset: u64, a: &ExtentMap) {
         match self.files.peek(&ino).map(|e| e.attr.change) {
-            Some(known) if known > a.attr.change => return, // the answer to a later question was faster
+            Some(known) if known > a.attr.change => return, // the reply to a later query was faster
             Some(known) if known < a.attr.change => self.remove(ino),
             _ => {}
         }
@@ -225,7 +225,7 @@ impl Maps {
         let mut cost = WINDOW_COST + parts.len() as u64 * EXTENT_COST;
         for (i, b) in &a.inline {
             if let Some(p) = parts.get_mut(*i as usize) {
-                // Of its own: the answer's buffer is larger than the few bytes of a small file.
+                // The bytes are copied because the reply's buffer is larger than the few bytes of a small file.
                 p.1 = Some(Bytes::copy_from_slice(b));
                 cost += b.len() as u64;
             }

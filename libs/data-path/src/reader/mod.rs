@@ -9,15 +9,14 @@
 //! | of anything else | 1 GET per MiB and object, 1 extent map per 64 MiB | 2: from the socket, into frames |
 //! | long and sequential | 1 GET per object of up to 4 MiB | the same |
 //!
-//! The first read after a commit asks for the file's extents once more, unless that commit had all bytes of a small
-//! file, or the file was opened since: the answer to an open brings the first extents ([`FirstExtents`]).
+//! The first read after a commit requests the file's extents once more, unless that commit had all bytes of a small
+//! file, or the file was opened since: the reply to an open brings the first extents ([`FirstExtents`]).
 //!
 //! The table is for [`DataPath::read_parts`](crate::DataPath::read_parts); [`DataPath::read`](crate::DataPath::read)
-//! joins the parts of an answer, if there are several: 1 copy more. Small writes in a row are copied once more while
+//! joins the parts of a reply, if there are several: 1 copy more. Small writes in a row are copied once more while
 //! their batch is open.
 
 mod ahead;
-mod answer;
 mod blocks;
 mod external;
 mod first;
@@ -25,6 +24,7 @@ mod loan;
 mod losses;
 mod maps;
 mod pack_reads;
+mod reply;
 mod streams;
 mod strides;
 mod sweep;
@@ -32,10 +32,10 @@ mod sweeps;
 mod wanted;
 mod warm;
 
-pub use answer::FileBytes;
 pub(crate) use blocks::Blocks;
 pub use blocks::ReadStats;
 pub use first::FirstExtents;
+pub use reply::FileBytes;
 pub use warm::WarmedRange;
 
 use crate::{
@@ -50,7 +50,6 @@ use crate::{
     writer::{CommitListener, Overlay},
 };
 use ahead::Planners;
-use answer::Layers;
 use blocks::FetchError;
 use bytes::Bytes;
 use external::WindowError;
@@ -58,6 +57,7 @@ use fusefs_types::{
     Attr, Extent, FsError, FsResult, Ino, ObjectId, SessionId, Source, external::ExternalObject, limits,
 };
 use maps::{MapCache, MapPart, MapView};
+use reply::Layers;
 use std::{
     ops::Range,
     sync::{Arc, Weak, atomic::Ordering},
@@ -76,7 +76,7 @@ pub struct DataReader {
     blocks: Arc<Blocks>,
     planners: Planners,
     losses: losses::LossReport,
-    /// Memory for the answers of reads that wait.
+    /// Memory for the replies to reads that wait.
     waiting: Room,
     settings: DataSettings,
     /// Makes this mount's waits differ from those of others that read the same object.
@@ -205,7 +205,7 @@ impl DataReader {
             return Some((b, None));
         }
         let view = self.cached_map(ino, offset, len as u64, over)?;
-        let len = answer_len(offset, len, over, view.size);
+        let len = reply_len(offset, len, over, view.size);
         if view.end < offset + len as u64 {
             return None;
         }
@@ -247,7 +247,7 @@ impl DataReader {
         if let Some(b) = covered(offset, len, over) {
             return Ok(b);
         }
-        // What arrives for a part of the answer is held until the last part is there.
+        // What arrives for a part of the reply is held until the last part is there.
         let mut room = deadline.wait(self.waiting.take(len as u64)).await.ok_or(FsError::Io)?;
         let (mut before, mut is_crowded): (Option<Broken>, bool) = (None, false);
         let mut restarts = 0;
@@ -323,7 +323,7 @@ impl DataReader {
                 None => self.fetch_map(ino, at, want, deadline).await?,
             };
             parts.extend(view.parts);
-            let len = answer_len(offset, len, over, view.size);
+            let len = reply_len(offset, len, over, view.size);
             if view.end >= offset + len as u64 {
                 return Ok(plan_of(offset, len, parts, view.size));
             }
@@ -332,24 +332,24 @@ impl DataReader {
     }
 
     async fn fetch_map(&self, ino: Ino, offset: u64, len: u64, deadline: &Deadline) -> FsResult<MapView> {
-        // From an aligned start, so that neighbours share a window; a long answer may end before it gets to `offset`.
+        // From an aligned start, so that neighbours share a window; a long reply may end before it gets to `offset`.
         let narrow = self.maps.next_narrow(ino);
         for start in [offset - offset % narrow.unwrap_or(maps::WINDOW_FIRST), offset] {
             // Windows that overlap would bring the same inline bytes again and again.
             let gap = self.maps.gap_at(ino, offset);
             let (start, (window, turn)) = (start.max(gap.start), self.maps.begin(ino));
             let window = narrow.unwrap_or(window).max(len).min(gap.end - offset) + (offset - start);
-            let mut guard = Fetching { maps: &self.maps, ino, offset: start, turn, answer: None };
+            let mut guard = Fetching { maps: &self.maps, ino, offset: start, turn, reply: None };
             self.blocks.stats.maps.fetch_add(1, Ordering::Relaxed);
             let map = pace::meta(deadline, || self.metadata.extents(ino, start, window)).await?;
             let map = self.blocks.externals.present(map)?;
             let view = view_of(&map, offset, len);
-            guard.answer = Some(map);
+            guard.reply = Some(map);
             if view.end > offset {
                 return Ok(view);
             }
         }
-        Err(FsError::Io) // an answer without progress
+        Err(FsError::Io) // a reply without progress
     }
 
     /// Fetches the frames of all parts in parallel.
@@ -416,19 +416,19 @@ impl CommitListener for DataReader {
     }
 }
 
-/// Ends the fetch of a map when it is dropped, with an answer or without.
+/// Ends the fetch of a map when it is dropped, with or without a reply.
 struct Fetching<'a> {
     maps: &'a MapCache,
     ino: Ino,
     offset: u64,
     /// When it began.
     turn: u64,
-    answer: Option<ExtentMap>,
+    reply: Option<ExtentMap>,
 }
 
 impl Drop for Fetching<'_> {
     fn drop(&mut self) {
-        self.maps.end(self.ino, self.offset, self.turn, self.answer.as_ref());
+        self.maps.end(self.ino, self.offset, self.turn, self.reply.as_ref());
     }
 }
 
@@ -449,13 +449,13 @@ fn view_of(map: &ExtentMap, offset: u64, len: u64) -> MapView {
     MapView { size: map.attr.size, parts: parts.collect(), end }
 }
 
-/// Length of the answer: cut at the end of the file, uncommitted bytes included.
-fn answer_len(offset: u64, len: usize, over: &Overlay, size: u64) -> usize {
+/// Length of the reply: cut at the end of the file, uncommitted bytes included.
+fn reply_len(offset: u64, len: usize, over: &Overlay, size: u64) -> usize {
     let end = size.max(over.end).min(limits::FILE_SIZE_MAX);
     end.saturating_sub(offset).min(len as u64) as usize
 }
 
-/// A plan with the parts that the answer needs.
+/// A plan with the parts that the reply needs.
 fn plan_of(offset: u64, len: usize, parts: Vec<MapPart>, size: u64) -> ReadPlan {
     let to = offset + len as u64;
     let parts = parts.into_iter().filter_map(|(x, b)| {
@@ -497,7 +497,7 @@ fn hidden(x: &Extent, over: &Overlay) -> bool {
     over.pieces.iter().any(|(o, b)| *o <= x.offset && o + b.len() as u64 >= x.end())
 }
 
-/// Builds the answer out of what lies in memory. Err = an object (or, with None, inline bytes) has fewer bytes than its
+/// Builds the reply out of what lies in memory. Err = an object (or, with None, inline bytes) has fewer bytes than its
 /// extent says.
 fn assemble(plan: &ReadPlan, frames: &[Vec<Bytes>], over: &Overlay) -> Result<FileBytes, Option<ObjectId>> {
     // One frame that holds it all: the most usual small read.

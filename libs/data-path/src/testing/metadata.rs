@@ -29,7 +29,7 @@ pub struct MetadataFaults {
     pub lost_replies: u32,
     /// UseObject for inline bytes.
     pub use_object: u32,
-    /// Every mutation gets this definite answer.
+    /// Every mutation gets this definite reply.
     pub always: Option<FsError>,
     /// Every mutation is turned away with this before the partition looks at it.
     pub turned_away: Option<FsError>,
@@ -46,7 +46,7 @@ struct Model {
     emptied: BTreeMap<Ino, u64>,
     inline: BTreeMap<u64, Bytes>,
     replies: BTreeMap<OpId, (String, FsResult<(u64, Attr)>)>,
-    /// Operations whose answer was acknowledged, with their content.
+    /// Operations whose reply was acknowledged, with their content.
     acknowledged: BTreeMap<OpId, String>,
     /// Numbers given out or resumed and not acknowledged.
     begun: BTreeSet<u64>,
@@ -56,6 +56,8 @@ struct Model {
     incarnation: Option<Incarnation>,
     /// The partition has the feature level for staged commits.
     stages: bool,
+    /// Its clock, which dates truncations, is always behind the clients'. Otherwise it is always ahead.
+    is_behind: bool,
     /// All files are in this directory, under the decimal digits of their numbers. None = in no known one.
     directory: Option<Ino>,
     /// The directories of the files that are elsewhere.
@@ -87,6 +89,10 @@ impl ModelMetadata {
     /// The partition takes staged commits from now on.
     pub fn allow_staging(&self) {
         self.model.lock().stages = true;
+    }
+    /// The partition's clock is behind the clients' from now on.
+    pub fn fall_behind(&self) {
+        self.model.lock().is_behind = true;
     }
     /// All files are in this directory from now on.
     pub fn list_in(&self, dir: Ino) {
@@ -154,10 +160,10 @@ impl ModelMetadata {
     pub fn set_size(&self, ino: Ino, size: u64) -> FsResult<Attr> {
         let done = {
             let mut m = self.model.lock();
-            let change = m.tick();
+            let (change, now) = (m.tick(), if m.is_behind { 0 } else { 1 << 62 });
             let (attr, extents) = m.files.get_mut(&ino).ok_or(FsError::NotFound)?;
             if size < attr.size {
-                attr.trunc_seq += 1;
+                attr.trunc_seq = attr.trunc_seq.max(now) + 1;
                 *extents = extents.iter().filter_map(|x| x.slice(0, size)).collect();
             }
             attr.size = size;
@@ -391,7 +397,7 @@ impl Model {
     }
     fn append(&mut self, a: &Append) -> FsResult<(u64, Attr)> {
         let before = self.files.get(&a.ino).ok_or(FsError::NotFound)?.0;
-        if a.answered && self.emptied.get(&a.ino).is_some_and(|seq| a.trunc_seq < *seq) {
+        if a.acknowledged && self.emptied.get(&a.ino).is_some_and(|seq| a.trunc_seq < *seq) {
             return Ok((before.size, before));
         }
         let (change, at) = (self.tick(), before.size);
@@ -462,7 +468,7 @@ impl FileMetadata for ModelMetadata {
         let mut extents: Vec<Extent> = all.iter().filter_map(|x| x.slice(offset, offset.saturating_add(len))).collect();
         let mut end = offset.saturating_add(len);
         if extents.len() > 8 {
-            extents.truncate(8); // answers may be partial
+            extents.truncate(8); // replies may be partial
             end = extents[7].end();
         }
         let mut inline_bytes = 0;

@@ -1,4 +1,4 @@
-//! What callers tell the write path, and what they hear from it.
+//! What callers pass to the write path, and what it reports to them.
 
 use crate::object::ObjectBody;
 use bytes::Bytes;
@@ -24,10 +24,12 @@ pub struct WriteContext {
     /// O_APPEND: the bytes go to the end of the file when they are committed, wherever that is then. The offset of the
     /// write is where the caller takes it to be.
     pub append: bool,
-    /// O_SYNC: the caller waits for the commit before it answers.
+    /// O_SYNC: the caller waits for the commit before it replies.
     pub sync: bool,
     /// The bytes are a mapped page, so some of them may be much older than this write.
     pub is_mapped: bool,
+    /// A truncation that has preceded this write can have a timestamp so much later than the write's.
+    pub clock_uncertainty_ns: u64,
 }
 
 /// What an append is of the application's write.
@@ -58,7 +60,7 @@ pub struct DirtyAttr {
     pub set: Option<SetOnCommit>,
 }
 
-/// Space lent to this session (PROTOCOL 35). Called with plain byte counts.
+/// Space delegated to this session (PROTOCOL 35). Called with plain byte counts.
 pub trait Credits: Send + Sync + 'static {
     /// Bytes are about to be acknowledged. An error (NoSpace, Quota) refuses the write; nothing was buffered.
     fn take(&self, bytes: u64) -> FsResult<()>;
@@ -88,11 +90,14 @@ impl Credits for Unlimited {
 pub struct Overlay {
     /// Pieces in write order, later ones on top: (file offset, bytes), clipped to the asked range.
     pub pieces: Vec<(u64, Bytes)>,
-    /// End of the furthest uncommitted byte of the file, 0 = the file is clean.
+    /// End of the furthest uncommitted byte of the file, 0 = the file is clean. Appends beyond the range do not count:
+    /// if another client has cut the file, they are not preceded by zeroes.
     pub end: u64,
     /// Uncommitted bytes were appended behind so many committed ones, 0 = not known: extents of a smaller file are
     /// older, and lack the newest bytes.
     pub behind: u64,
+    /// The range reaches uncommitted appends, which move if another client has changed the size of the file.
+    pub has_appends: bool,
 }
 
 /// Learns when the extents of a file changed, before the bytes leave the overlay.
@@ -104,7 +109,7 @@ pub trait CommitListener: Send + Sync + 'static {
     /// A commit leaves whose inline bytes may be all that the file has then. Returns a number for
     /// [`CommitListener::replaced`], which follows in any case.
     fn replacing(&self, ino: Ino) -> u64;
-    /// It is answered. `file`: the attributes after it, and all bytes of that version; None when they are not known.
+    /// That commit has its reply. `file`: the attributes after it, and all bytes of that version; None when unknown.
     fn replaced(&self, ino: Ino, turn: u64, file: Option<(&Attr, &Bytes)>);
 }
 

@@ -41,7 +41,7 @@ impl WriteLog {
 
     /// Writes at the end of the file as the partition sees it: atomic between clients, durable when it returns
     /// (PROTOCOL 38). Earlier buffered writes of the file are committed first. `op` is the operation of the kernel's
-    /// request: when the kernel sends it again to another client process, the partition answers with the stored reply.
+    /// request: when the kernel sends it again to another client process, the partition returns the stored reply.
     /// Returns the offset the bytes got.
     pub async fn append(&self, ino: Ino, data: Bytes, op: OpId) -> FsResult<(u64, Attr)> {
         self.fsync(ino).await?;
@@ -77,8 +77,8 @@ impl WriteLog {
     }
 
     /// Whether an append must wait for its offset. Only the partition knows whether it has executed one that is sent
-    /// again. When one is answered after its commit (O_SYNC), the journal may have dropped its record before the
-    /// answer: the kernel would send it again, and nothing would tell that it is known. Where others append, too,
+    /// again. When one is replied to after its commit (O_SYNC), the journal may have dropped its record before the
+    /// reply: the kernel would send it again, and nothing would show that it is known. Where others append, too,
     /// readers here would see bytes that move when they are committed. And a crash must find an append in the journal
     /// whole, or not at all.
     pub(super) fn goes_aside(&self, ino: Ino, len: usize, cx: &WriteContext, part: AppendPart) -> bool {
@@ -91,7 +91,7 @@ impl WriteLog {
 
     /// Commits holes or allocated zeroes. The caller holds the file ([`WriteLog::hold`]), so that nothing is queued. A
     /// request that the kernel sent again, and that an earlier client process had begun, is not executed again. Waits
-    /// for the answer as long as it takes: no later write may be committed before it is known.
+    /// for the reply as long as it takes: no later write may be committed before it is known.
     pub async fn commit_pieces(&self, ino: Ino, pieces: Vec<Piece>, grow_to: u64, cx: WriteContext) -> FsResult<Attr> {
         if let Some(outcome) = self.records.outcome_of(&cx) {
             outcome?;
@@ -140,7 +140,7 @@ impl Drop for BegunAppend<'_> {
 }
 
 impl Appender {
-    /// `listener` hears of each append when it has ended.
+    /// `listener` is notified of each append when it has ended.
     pub fn new(
         metadata: Arc<dyn FileMetadata>,
         listener: Arc<dyn CommitListener>,
@@ -201,7 +201,7 @@ impl Appender {
         done
     }
 
-    /// Stores one object of an append. A permanent failure is the append's answer: nothing was acknowledged.
+    /// Stores one object of an append. A permanent failure is the append's result: nothing was acknowledged.
     async fn store(&self, home: Ino, data: Bytes, deadline: &Deadline) -> FsResult<(Source, u64)> {
         let len = data.len() as u64;
         let mut segments = Segments::default();
@@ -213,7 +213,7 @@ impl Appender {
                 Err(StoreError::Exists) => continue,
                 Err(e) => {
                     tracing::warn!(ino = %home, error = %e, "append failed");
-                    return Err(FsError::Io);
+                    return Err(super::WriteFailure::Store(e).verdict().unwrap_or(FsError::Io));
                 }
             }
         }

@@ -1,11 +1,12 @@
 //! What is acknowledged and not committed, over all files: how much there may be, and what keeps it from going on.
 
 use super::{
-    Credits, WriteStats,
+    Credits, WriteFailure, WriteStats,
     file::{Attempt, File, FileQueue},
 };
 use crate::pace::{self, until};
-use fusefs_types::{FsError, FsResult};
+use fusefs_types::FsResult;
+use parking_lot::Mutex;
 use std::sync::{
     Arc,
     atomic::{AtomicBool, AtomicU64, Ordering},
@@ -25,6 +26,7 @@ pub(super) struct Backlog {
     room: Notify,
     /// Files whose last attempt failed for good.
     failing: AtomicU64,
+    last_failure: Mutex<Option<WriteFailure>>,
     /// The cluster has ended the session: nothing of it will ever be committed.
     fenced: AtomicBool,
     /// What became of dirty data so far.
@@ -40,6 +42,7 @@ impl Backlog {
             bytes_max,
             room: Notify::new(),
             failing: AtomicU64::new(0),
+            last_failure: Mutex::default(),
             fenced: AtomicBool::new(false),
             stats: WriteStats::default(),
         }
@@ -101,6 +104,11 @@ impl Backlog {
         self.failing.load(Ordering::Acquire) > 0
     }
 
+    /// The error of the last attempt that has failed.
+    pub fn last_failure(&self) -> Option<WriteFailure> {
+        self.last_failure.lock().clone()
+    }
+
     /// Forgets the failure of a file: it has made progress, or has nothing left that could fail.
     pub fn clear_failure(&self, st: &mut FileQueue) {
         if st.failure.take().is_some() {
@@ -109,7 +117,11 @@ impl Backlog {
     }
 
     /// Records a verdict for waiting fsyncs and waits for the next try: for the back-off, or until a task wants it now.
-    pub async fn after_failure(&self, file: &File, verdict: Option<FsError>, attempt: Attempt, tries: u32) {
+    pub async fn after_failure(&self, file: &File, failure: WriteFailure, attempt: Attempt, tries: u32) {
+        // Not every store says that it is full.
+        let may_be_full = failure.is_no_space() || matches!(failure, WriteFailure::Store(_));
+        let verdict = failure.verdict();
+        *self.last_failure.lock() = Some(failure);
         self.stats.retries.fetch_add(1, Ordering::Relaxed);
         let kicked = file.kick.notified();
         let kicked_before = {
@@ -119,8 +131,12 @@ impl Backlog {
             {
                 self.failing.fetch_add(1, Ordering::AcqRel);
             }
+            st.has_failed |= may_be_full;
             st.kicks != attempt.kicks
         };
+        if may_be_full {
+            file.wake.notify_one();
+        }
         file.changed.notify_waiters();
         if kicked_before {
             return;

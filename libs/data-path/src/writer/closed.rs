@@ -24,7 +24,7 @@ const LOOK: Duration = Duration::from_secs(1);
 
 impl WriteLog {
     /// close(2): begins to commit what was written, and returns. It waits as [`WriteLog::flush`] does where the bytes
-    /// are in no journal, and while commits fail: then the application that has written them hears of it.
+    /// are in no journal, and while commits fail: then the application that has written them learns of it.
     pub async fn close(&self, ino: Ino) -> FsResult<()> {
         if self.backlog.is_fenced() {
             return Err(FsError::Stale);
@@ -83,8 +83,8 @@ impl WriteLog {
         self.committed(left, true).await
     }
 
-    /// An application has heard that something cannot be committed. Removals do not wait for that any more: a full disk
-    /// must not keep anyone from making room.
+    /// An application has learned that something cannot be committed. Removals do not wait for that any more: a full
+    /// disk must not keep anyone from making room.
     pub fn told(&self) {
         for ino in self.files.which(FileQueue::is_late) {
             let visit = self.files.visit(ino);

@@ -2,15 +2,21 @@
 
 use super::{
     CommitListener,
+    WriteFailure::Metanode,
     background::Background,
     backlog::Backlog,
-    file::{File, FileQueue, Sending, Status},
+    file::{File, FileQueue, Sealed, Sending, Status, recording},
     files::Files,
     inlining::{Inlining, is_staged},
     journaled::Records,
     upload::Uploader,
 };
-use crate::{Deadline, journal::Baseline, metadata::FileMetadata, pace};
+use crate::{
+    Deadline,
+    journal::{Baseline, RecordKind},
+    metadata::FileMetadata,
+    pace,
+};
 use fusefs_types::{
     Attr, Extent, FsError, FsResult, Ino, ObjectId, Source, limits,
     ops::{CommitFile, Piece},
@@ -25,7 +31,7 @@ enum CommitStep {
 }
 
 /// Brings closed batches into the cluster, in these steps: the object is stored, the intent recorded, the commit sent;
-/// its answer is recorded when the batches leave their queue, then the partition may forget its reply, and the journal
+/// its reply is recorded when the batches leave their queue, then the partition may forget that reply, and the journal
 /// the records of the writes.
 pub(super) struct Committer {
     files: Arc<Files>,
@@ -39,7 +45,7 @@ pub(super) struct Committer {
 }
 
 impl Committer {
-    /// `listener` hears of each commit before the bytes leave their queue.
+    /// `listener` is notified of each commit before the bytes leave their queue.
     pub fn new(
         files: Arc<Files>,
         backlog: Arc<Backlog>,
@@ -120,13 +126,16 @@ impl Committer {
                 self.drop_all(file);
                 return;
             }
+            if std::mem::take(&mut file.state.lock().has_failed) {
+                self.drop_if_gone(file).await;
+            }
             let step = next_step(file, &mut file.state.lock());
             match step {
                 CommitStep::Done => return,
                 CommitStep::Wait => file.wake.notified().await,
                 CommitStep::Send(mut sending) => {
                     if !sending.resent {
-                        self.pass_earlier_truncations(file, &mut sending).await;
+                        Self::pass_earlier_truncations(file, &mut sending);
                         sending.number = self.metadata.begin_commit();
                         self.records.intent(file, &mut sending).await;
                     }
@@ -136,21 +145,48 @@ impl Committer {
         }
     }
 
-    /// Keeps the partition from clipping a commit for truncations that preceded its last write, but of which this
-    /// client had not heard. A truncation at the same instant counts as later.
-    async fn pass_earlier_truncations(&self, file: &File, s: &mut Sending) {
-        let written = file.state.lock().sealed.iter().take(s.batches).filter_map(|batch| batch.written).max();
-        let Some(written) = written.and_then(|time| u64::try_from(time.0).ok()) else { return };
-        if self.metadata.stamps_truncations(file.ino).is_none() {
-            // A restarted client learns the level from its first reply. After an error the commit gets the same one.
-            let _ = self.attributes(file.ino).await;
+    /// Drops the data of a file that its partition has freed. A commit would find that out, but none gets so far while
+    /// the store or the metanode is full, and removing the file is how a user makes room.
+    async fn drop_if_gone(&self, file: &File) {
+        let found = self.attributes(file.ino).await;
+        let mut st = file.state.lock();
+        st.is_removed = found.is_ok_and(|attr| attr.nlink == 0);
+        if found.err() != Some(FsError::NotFound) || !st.resend.is_empty() {
+            return;
         }
-        if self.metadata.stamps_truncations(file.ino) == Some(true) {
-            s.file.trunc_seq = s.file.trunc_seq.max(written.saturating_sub(1));
-        }
+        tracing::info!(ino = %file.ino, "the file is gone, its uncommitted data is dropped");
+        (st, _) = recording(st, || self.records.close(file.ino, RecordKind::Lost));
+        self.close(&mut st);
+        st.lost += 1;
+        self.backlog.clear_failure(&mut st);
+        let batches = std::mem::take(&mut st.sealed);
+        drop(st);
+        self.drop_batches(file, batches);
     }
 
-    /// Sends one commit until there is an answer. Returns the failed tries in a row.
+    /// Frees what batches take that have left their queue without a commit.
+    pub fn drop_batches(&self, file: &File, batches: impl IntoIterator<Item = Sealed>) {
+        for s in batches {
+            s.cancelled.store(true, Ordering::Release);
+            self.backlog.charge(-(s.data.cost() as i64));
+            self.backlog.settle_space(s.data.bytes);
+            self.records.release(&s.logged.places);
+            if let Status::Uploaded(id) = s.status {
+                self.uploader.discard(id);
+            }
+        }
+        file.changed.notify_waiters();
+    }
+
+    /// Keeps the partition from clipping a commit for truncations that preceded its last write, but of which this
+    /// client had not learned. A truncation at the same instant counts as later.
+    fn pass_earlier_truncations(file: &File, s: &mut Sending) {
+        let written = file.state.lock().sealed.iter().take(s.batches).filter_map(|batch| batch.written).max();
+        let Some(written) = written.and_then(|time| u64::try_from(time.0).ok()) else { return };
+        s.file.trunc_seq = s.file.trunc_seq.max(written.saturating_sub(1));
+    }
+
+    /// Sends one commit until there is a reply. Returns the failed tries in a row.
     async fn send(self: &Arc<Self>, file: &Arc<File>, s: &Sending, mut tries: u32) -> u32 {
         if s.resent {
             self.records.count_resent();
@@ -179,7 +215,7 @@ impl Committer {
                     self.finish(file, s, None, Some(FsError::NotFound));
                     return 0;
                 }
-                // An earlier client process recorded and acknowledged the answer, and the journal lost that record.
+                // An earlier client process recorded and acknowledged the reply, and the journal lost that record.
                 FsError::TooOld if s.resent => {
                     tracing::warn!(ino = %file.ino, number = s.number, "an old commit was acknowledged long ago");
                     self.finish(file, s, None, None);
@@ -191,11 +227,13 @@ impl Committer {
                     self.use_objects(file, s.batches);
                     return tries;
                 }
-                e if e.is_retryable() => self.backlog.after_failure(file, None, attempt, tries).await,
+                e if e.is_retryable() => self.backlog.after_failure(file, Metanode(e), attempt, tries).await,
+                // The session is suspended. Waiters fail, and the same commit is sent again when it resumes.
+                FsError::Unauthenticated => self.backlog.after_failure(file, Metanode(error), attempt, tries).await,
                 // The server did not look at it: the partition may have applied it for the earlier client process.
                 e if s.resent && is_unanswered(e) => {
                     tracing::warn!(ino = %file.ino, error = %e, "an old commit cannot be sent again, the data stays");
-                    self.backlog.after_failure(file, Some(e), attempt, tries).await;
+                    self.backlog.after_failure(file, Metanode(e), attempt, tries).await;
                 }
                 e if s.resent => {
                     tracing::info!(
@@ -212,7 +250,7 @@ impl Committer {
                     tracing::warn!(ino = %file.ino, error = %e, "commit refused, the data stays in memory");
                     self.refused(file, s, e);
                     file.state.lock().sealed.iter_mut().take(s.batches).for_each(|s| s.committing = false);
-                    self.backlog.after_failure(file, Some(e), attempt, tries).await;
+                    self.backlog.after_failure(file, Metanode(e), attempt, tries).await;
                     return tries + 1; // refused = not applied: what is ready by then is a new commit
                 }
             }
@@ -230,12 +268,12 @@ impl Committer {
         Ok(attr)
     }
 
-    /// `again`: the partition may have applied it already, and answer what it answered then.
+    /// `again`: the partition may have applied it already, and return the reply that it gave then.
     async fn commit(&self, s: &Sending, again: bool) -> FsResult<Attr> {
         if s.append {
             return self.metadata.commit_appended(s.number, s.file.clone()).await;
         }
-        // Others may have written the file since such an answer.
+        // Others may have written the file since such a reply.
         let ([Piece::Inline { offset: 0, bytes }], false) = (&s.file.pieces[..], again) else {
             return self.metadata.commit(s.number, s.file.clone()).await;
         };
@@ -261,7 +299,7 @@ impl Committer {
 
     /// A commit was refused: nothing was applied, its batches stay.
     fn refused(&self, file: &File, s: &Sending, error: FsError) {
-        let recorded = self.records.answer(file.state.lock(), file.ino, s, Err(error)).1;
+        let recorded = self.records.reply(file.state.lock(), file.ino, s, Err(error)).1;
         if recorded {
             self.metadata.acknowledge(s.number);
         }
@@ -274,8 +312,8 @@ impl Committer {
         self.records.note_outcome(s.unique, lost.map_or(Ok(()), Err));
         let (mut cost, mut bytes, mut places) = (0, 0, Vec::new());
         let recorded = {
-            let answer = lost.map_or(Ok(attr.map(Baseline::from).unwrap_or_default()), Err);
-            let (mut st, recorded) = self.records.answer(file.state.lock(), file.ino, s, answer);
+            let reply = lost.map_or(Ok(attr.map(Baseline::from).unwrap_or_default()), Err);
+            let (mut st, recorded) = self.records.reply(file.state.lock(), file.ino, s, reply);
             st.lost += u64::from(lost.is_some());
             // A fence empties the queue, also while a commit is on its way.
             let batches = if self.backlog.is_fenced() { 0 } else { s.batches };
@@ -353,7 +391,7 @@ impl Committer {
     }
 
     /// Commits pieces that waited in no queue. The caller holds the file, so that nothing else of it is on its way.
-    /// Waits for the answer as long as it takes: no later write may be committed before it is known. `unique` is the
+    /// Waits for the reply as long as it takes: no later write may be committed before it is known. `unique` is the
     /// number of the kernel's request.
     pub async fn commit_pieces(&self, queue: &File, file: CommitFile, unique: u64) -> FsResult<Attr> {
         let mut sending = Sending {
@@ -370,18 +408,18 @@ impl Committer {
         self.records.intent(queue, &mut sending).await;
         let done = pace::meta(&Deadline::never(), || self.metadata.commit(sending.number, sending.file.clone())).await;
         self.listener.committed(queue.ino, done.as_ref().ok());
-        self.answered(queue, &sending, done.as_ref().map(Baseline::from).map_err(|e| *e));
+        self.replied(queue, &sending, done.as_ref().map(Baseline::from).map_err(|e| *e));
         done
     }
 
-    /// Notes the answer of [`Committer::commit_pieces`].
-    fn answered(&self, queue: &File, sending: &Sending, answer: Result<Baseline, FsError>) {
-        if answer == Err(FsError::Stale) {
+    /// Records the reply to [`Committer::commit_pieces`].
+    fn replied(&self, queue: &File, sending: &Sending, reply: Result<Baseline, FsError>) {
+        if reply == Err(FsError::Stale) {
             return; // the journal stays as it is, for `fusefs journal`
         }
-        let recorded = self.records.answer(queue.state.lock(), queue.ino, sending, answer).1;
+        let recorded = self.records.reply(queue.state.lock(), queue.ino, sending, reply).1;
         // `Io` may mean that the outcome is not known: the partition keeps its stored reply.
-        if recorded && answer != Err(FsError::Io) {
+        if recorded && reply != Err(FsError::Io) {
             self.metadata.acknowledge(sending.number);
         }
     }

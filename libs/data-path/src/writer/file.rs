@@ -43,7 +43,8 @@ pub(super) struct Sealed {
     pub data: Arc<Frozen>,
     pub trunc_seq: u64,
     pub mtime: Option<Time>,
-    /// The time of its last write, which survives a utimens. None for mapped pages, which have their own batches.
+    /// The latest time that its last write may have had by the partition's clock. It survives a utimens. None for
+    /// mapped pages, which have their own batches.
     pub written: Option<Time>,
     pub kill_priv: bool,
     /// Its bytes go to the end of the file, and are where the client takes that to be.
@@ -158,9 +159,15 @@ pub(super) struct FileQueue {
     /// Last batches of the queue, taken out because a truncation is about to clip them. They are dropped when it
     /// succeeds and come back when it does not.
     pub parked: Vec<Sealed>,
+    /// A truncation was sent after the records up to this number, which it clips; 0 = none.
+    pub truncated_to: u64,
     /// Attempts started; a failure has the number of its attempt, so that an fsync waits for a fresh verdict.
     pub attempts: u64,
     pub failure: Option<(FsError, u64)>,
+    /// An upload has failed, or a commit lacked space, since the last check whether the file still exists.
+    pub has_failed: bool,
+    /// That check has found the file without a name.
+    pub is_removed: bool,
     /// Times that data was dropped because the inode is gone.
     pub lost: u64,
     /// Times that a task wanted retries at once.
@@ -182,7 +189,7 @@ pub(super) struct FileQueue {
     pub closed_to: u64,
     /// The values that `closed_to` has had, and since when. Committed ones are dropped by the next close.
     closes: VecDeque<(u64, Time)>,
-    /// An application has heard that those below this number cannot be committed now.
+    /// An application has learned that those below this number cannot be committed now.
     pub told_to: u64,
     /// Those below this number have kept a removal or an fsync of a directory waiting in vain.
     pub late_to: u64,
@@ -324,7 +331,8 @@ impl FileQueue {
         let (bytes, cost) = (open.segments.bytes(), open.segments.cost());
         open.segments.write_summed(offset, data, by.sums);
         open.mtime = by.mtime;
-        open.written = by.written;
+        let latest = by.written.map(|time| Time(time.0.saturating_add_unsigned(cx.clock_uncertainty_ns)));
+        open.written = open.written.max(latest);
         open.kill_priv |= cx.kill_priv;
         if let Some((lsn, place)) = by.record {
             open.logged.places.push(place);
@@ -334,7 +342,7 @@ impl FileQueue {
         (overwritten, open.segments.cost() as i64 - cost as i64, opened)
     }
     /// Whether attributes that are set now may wait for the open batch. It has to be next, and needs no upload: so the
-    /// partition hears of them as soon as if they went alone.
+    /// partition receives them as soon as if they went alone.
     pub fn takes_set(&self, inline_max: u64) -> bool {
         let fits = |o: &OpenBatch| !o.append && o.segments.bytes() <= inline_max;
         let next = !self.held && self.sealed.is_empty() && self.parked.is_empty();
@@ -411,7 +419,13 @@ impl FileQueue {
         if let Some(o) = &self.open {
             o.segments.overlay(from, to, &mut pieces);
         }
-        Overlay { pieces, end: self.end(), behind: self.behind() }
+        let sealed = self.sealed.iter().map(|s| (s.append, s.data.start(), s.data.end()));
+        let open = self.open.iter().map(|o| (o.append, o.segments.start(), o.segments.end()));
+        let (mut end, mut has_appends) = (0, false);
+        for (append, _, batch_end) in sealed.chain(open).filter(|(append, start, _)| !append || *start < to) {
+            (end, has_appends) = (end.max(batch_end), has_appends || append);
+        }
+        Overlay { pieces, end, behind: self.behind(), has_appends }
     }
     /// Where the file is taken to end for what was appended and comes next. 0 = something else comes next.
     pub fn behind(&self) -> u64 {
@@ -429,7 +443,7 @@ impl FileQueue {
     pub fn end_aside(&mut self, size: Option<u64>) {
         self.aside -= 1;
         self.aside_to = self.next_seq + 1; // the open batch will have the next number
-        // An earlier answer may come later.
+        // An earlier reply may come later.
         if let Some(size) = size.filter(|size| *size > self.behind() && !self.is_committing()) {
             self.place_appends(size);
         }
@@ -440,7 +454,7 @@ impl FileQueue {
             self.place_appends(size);
         }
     }
-    /// Whether a commit is on its way: only its answer tells where the file ends.
+    /// Whether a commit is in flight: only its reply shows where the file ends.
     fn is_committing(&self) -> bool {
         self.sealed.iter().any(|s| s.committing)
     }

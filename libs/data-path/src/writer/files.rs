@@ -1,7 +1,7 @@
 //! Which files have uncommitted bytes.
 
 use super::file::{File, FileQueue, Status};
-use fusefs_types::{Ino, hooks::planted};
+use fusefs_types::Ino;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -96,7 +96,7 @@ impl Files {
     pub fn note_appended(&self, ino: Ino, placed: Range<u64>) {
         let (mut shared, now) = (self.shared.lock(), Instant::now());
         let Some(log) = shared.get_mut(&ino).filter(|log| now < log.until) else { return };
-        if placed.start > log.end && !planted("shared-logs-expire") {
+        if placed.start > log.end {
             log.until = now + log.hold;
         }
         log.end = placed.end;

@@ -29,9 +29,9 @@ use tokio::{sync::Notify, time::Instant};
 
 /// Waits for room between two log lines.
 const LOG_EVERY: u64 = 1024;
-/// How long a journal whose disk failed is kept for the sake of operations that the client has answered. Writers wait
-/// meanwhile, and what the partitions refuse is never released.
-const ANSWERS_PATIENCE: Duration = Duration::from_secs(10);
+/// How long a journal whose disk failed is kept for the sake of write-behind operations. Writers wait meanwhile, and
+/// what the partitions refuse is never released.
+const WRITE_BEHIND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What becomes of a write before it is acknowledged. A journal goes from one to the next, and never back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ pub(super) struct Journaled {
     /// Writes that were in the journal at the start: (request, offset, bytes). Kept for good: a request that the kernel
     /// sent again may wait long before it gets here, and numbers never repeat in a connection.
     requests: HashSet<(u64, u64, u32)>,
-    /// Requests of other kinds that were answered.
+    /// Requests of other kinds that were replied to.
     outcomes: Mutex<HashMap<u64, OpOutcome>>,
     /// The disk failed.
     broken: Notify,
@@ -280,8 +280,8 @@ impl Records {
         j.append(Record::new(ino, RecordKind::Attributes { unique }), &payload, crc32c::crc32c(&payload), true)
     }
 
-    /// Records that a commit is about to be sent. Waits for room. Records nothing when the disk has failed: answers are
-    /// not recorded then, and the next client must not find two commits of a file without an answer.
+    /// Records that a commit is about to be sent. Waits for room. Records nothing when the disk has failed: replies are
+    /// not recorded then, and the next client must not find two commits of a file without a reply.
     pub async fn intent(&self, file: &File, sending: &mut Sending) {
         let Some(j) = &self.journaled else { return };
         let payload = encode_commit(&sending.file);
@@ -314,27 +314,27 @@ impl Records {
         }
     }
 
-    /// Records the answer of a commit, with the queue locked and before its batches leave it: a copy of a record never
-    /// follows what settled it. `answer`: the version of the inode afterwards. False = the client must not acknowledge
+    /// Records the reply to a commit, with the queue locked and before its batches leave it: a copy of a record never
+    /// follows what settled it. `reply`: the version of the inode afterwards. False = the client must not acknowledge
     /// it. The queue comes back locked.
-    pub fn answer<'a>(
+    pub fn reply<'a>(
         &self,
         mut st: QueueGuard<'a>,
         ino: Ino,
         s: &Sending,
-        answer: Result<Baseline, FsError>,
+        reply: Result<Baseline, FsError>,
     ) -> (QueueGuard<'a>, bool) {
-        st.known = st.known.max(answer.unwrap_or_default());
+        st.known = st.known.max(reply.unwrap_or_default());
         let intent = st.intent.take();
         let (Some(j), Some(place)) = (&self.journaled, intent) else { return (st, s.place.is_none()) };
         if j.mode.get() == JournalMode::Synchronous {
             return (st, false); // what is in the journal is void; the stored reply goes with the session
         }
         let (number, covers, unique) = (s.number, s.covers, s.unique);
-        let done = RecordKind::Done { number, covers, unique, answer: answer.map(|after| after.version) };
+        let done = RecordKind::Done { number, covers, unique, reply: reply.map(|after| after.version) };
         recording(st, || {
-            let recorded = self.close_with(ino, done, answer.unwrap_or_default().fingerprint)
-                && (answer != Err(FsError::NotFound) || self.close(ino, RecordKind::Lost));
+            let recorded = self.close_with(ino, done, reply.unwrap_or_default().fingerprint)
+                && (reply != Err(FsError::NotFound) || self.close(ino, RecordKind::Lost));
             if recorded {
                 self.release(&[place]);
             }
@@ -357,7 +357,7 @@ impl Records {
                 let e = match e {
                     AppendError::Broken(e) => e,
                     AppendError::Full | AppendError::Busy => {
-                        j.journal.close(); // also for operations that the client answers
+                        j.journal.close(); // also for write-behind operations
                         std::io::Error::other("the reserve is used up")
                     }
                 };
@@ -376,12 +376,12 @@ impl Records {
         }
     }
 
-    /// Frees the records of answered operations that are not needed any more, for as long as it is polled.
-    pub async fn settle_answers(&self) {
+    /// Frees the records of write-behind operations that are not needed any more, for as long as it is polled.
+    pub async fn settle_write_behind(&self) {
         let Some(j) = &self.journaled else { return };
         loop {
-            j.journal.answers_released().await;
-            if let Err(error) = j.journal.settle_answers() {
+            j.journal.write_behind_released().await;
+            if let Err(error) = j.journal.settle_write_behind() {
                 j.degrade(&error);
             }
             self.backlog.wake_writers();
@@ -389,13 +389,13 @@ impl Records {
         }
     }
 
-    /// Waits until the answered operations in the journal are not needed any more, but not for ever.
-    pub async fn answers_settled(&self) {
+    /// Waits until the write-behind operations in the journal are not needed any more, but not for ever.
+    pub async fn write_behind_settled(&self) {
         let Some(j) = &self.journaled else { return };
-        let patience = Instant::now() + ANSWERS_PATIENCE;
+        let patience = Instant::now() + WRITE_BEHIND_TIMEOUT;
         loop {
             let room = self.backlog.room();
-            let left = j.journal.answers_left();
+            let left = j.journal.write_behind_left();
             if left == 0 {
                 return;
             }
@@ -454,15 +454,15 @@ impl Records {
             if old.is_empty() {
                 continue;
             }
-            let version = st.known;
-            let (mut st, (new, stopped)) = recording(st, || copy_records(&j.journal, &old, version));
+            let (version, truncated_to) = (st.known, st.truncated_to);
+            let (mut st, (new, stopped)) = recording(st, || copy_records(&j.journal, &old, version, truncated_to));
             st.places().filter(|(p, _)| p.seq == seq).zip(new).for_each(|((place, _), new)| *place = new);
             drop(st);
             if !j.has_copied(stopped) {
                 return false;
             }
         }
-        j.has_copied(j.journal.copy_answers(seq).err())
+        j.has_copied(j.journal.copy_write_behind(seq).err())
     }
 
     /// Waits until the journal's disk has failed.
@@ -489,16 +489,19 @@ impl Records {
 }
 
 /// Copies records to the end of the journal, without their mtimes where these were dropped. Returns the new places, and
-/// why it stopped before the last record.
+/// why it stopped before the last record. A copy may outlive the record of a truncation, so writes up to `truncated_to`
+/// lose the time that would let them pass it.
 fn copy_records(
     journal: &Journal,
     old: &[(RecordPlace, bool)],
     version: Baseline,
+    truncated_to: u64,
 ) -> (Vec<RecordPlace>, Option<AppendError>) {
     let mut new = Vec::with_capacity(old.len());
     for (place, drop_mtime) in old {
         let change = |r: &mut Record| {
-            if let RecordKind::Write { mtime, known, .. } = &mut r.kind {
+            if let RecordKind::Write { mtime, known, written, .. } = &mut r.kind {
+                *written = written.filter(|_| r.lsn > truncated_to);
                 let newest = version.max(Baseline { version: *known, fingerprint: r.fingerprint });
                 (*mtime, *known, r.fingerprint) = (mtime.filter(|_| !*drop_mtime), newest.version, newest.fingerprint);
             }

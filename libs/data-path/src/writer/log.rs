@@ -2,7 +2,7 @@
 
 use super::{
     AppendPart, DirtyAttr, Overlay, WriteContext, WriteLog,
-    file::{File, FileQueue, Goal, Stamp, Status, recording},
+    file::{File, FileQueue, Goal, Stamp, recording},
 };
 use crate::{
     Deadline,
@@ -113,12 +113,27 @@ impl WriteLog {
             self.park_beyond(file, size);
         }
         self.drain_to(file, &deadline, FileQueue::parked_from).await?;
+        self.record_truncation(file);
         held.keep();
         Ok(())
     }
 
+    /// Records that a truncation is about to clip the parked batches. A restarted client does not know its outcome, and
+    /// would otherwise take these writes for later ones if this machine's clock is ahead.
+    fn record_truncation(&self, file: &File) {
+        let mut st = file.state.lock();
+        let Some(last) = st.parked.iter().map(|s| s.logged.last).max() else { return };
+        st.truncated_to = last;
+        drop(recording(st, || self.records.close(file.ino, RecordKind::Truncating)));
+    }
+
+    /// Whether this client or an earlier one may have sent a truncation that clips uncommitted writes of the file.
+    pub fn has_sent_truncation(&self, ino: Ino) -> bool {
+        self.files.peek(ino).is_some_and(|file| file.state.read().truncated_to > 0)
+    }
+
     /// The truncation that [`WriteLog::hold`] was for succeeded and gave this `trunc_seq`: what it clipped must not
-    /// come back. Call it before [`WriteLog::release`], and before the truncation is answered.
+    /// come back. Call it before [`WriteLog::release`], and before replying to the truncation.
     pub fn truncated(&self, ino: Ino, size: u64, trunc_seq: u64) {
         // A held file has a queue.
         self.drop_parked(&self.files.get(ino), RecordKind::Barrier { size, trunc_seq });
@@ -232,7 +247,7 @@ impl WriteLog {
     }
 
     /// Whether an earlier client process has done what this request of the kernel asks for, and the journal says so.
-    pub fn has_answered(&self, unique: u64) -> bool {
+    pub fn has_applied(&self, unique: u64) -> bool {
         let cx = WriteContext { unique, resent: true, ..WriteContext::default() };
         self.records.outcome_of(&cx).is_some_and(|outcome| outcome.is_ok())
     }
@@ -406,7 +421,8 @@ impl WriteLog {
             }
             let failing = full && self.backlog.is_failing();
             if failing && patience.is_over() {
-                return Err(FsError::Io);
+                let is_no_space = self.last_failure().is_some_and(|failure| failure.is_no_space());
+                return Err(if is_no_space { FsError::NoSpace } else { FsError::Io });
             }
             let woken = async {
                 tokio::select! { biased; () = room => {}, () = changed => {} }
@@ -515,15 +531,7 @@ impl WriteLog {
             let (mut st, _) = recording(file.state.lock(), || self.records.close(file.ino, barrier));
             std::mem::take(&mut st.parked)
         };
-        for s in parked {
-            self.backlog.charge(-(s.data.cost() as i64));
-            self.backlog.settle_space(s.data.bytes);
-            self.records.release(&s.logged.places);
-            if let Status::Uploaded(id) = s.status {
-                self.uploader.discard(id);
-            }
-        }
-        file.changed.notify_waiters();
+        self.committer.drop_batches(file, parked);
     }
 }
 

@@ -21,8 +21,8 @@
 //! # Locks
 //!
 //! First the table of `Files`, then the queue of one file, then one of the others at a time: `Aging`, the journal's
-//! ring, the lent space, the pause of inline bytes, the files to which others append. No task locks two queues, or
-//! holds a lock across an await. Writes, answers and truncations are recorded while their queue is locked: so records
+//! ring, the delegated space, the pause of inline bytes, the files to which others append. No task locks two queues, or
+//! holds a lock across an await. Writes, replies and truncations are recorded while their queue is locked: so records
 //! are in its order, and no copy of a record follows the one that settled it. Other threads may look at the queue
 //! meanwhile (`file::recording`), because the journal's disk may hang.
 //!
@@ -51,6 +51,7 @@ mod background;
 mod backlog;
 mod closed;
 mod commit;
+mod failure;
 mod file;
 mod files;
 mod inlining;
@@ -64,6 +65,7 @@ mod upload;
 mod window;
 
 pub use api::{AppendPart, CommitListener, Credits, DirtyAttr, Overlay, Unlimited, WriteContext, WriteStats};
+pub use failure::WriteFailure;
 pub use replay::Replay;
 
 use crate::{
@@ -81,7 +83,7 @@ use background::Background;
 use backlog::Backlog;
 use commit::Committer;
 use files::Files;
-use fusefs_types::{Clock, SessionId, Time, ids::Incarnation};
+use fusefs_types::{Clock, Ino, SessionId, Time, ids::Incarnation};
 use inlining::Inlining;
 use journaled::{Journaled, Records};
 use std::{
@@ -105,7 +107,7 @@ pub(crate) struct WriterParts {
     pub incarnation: Incarnation,
     /// Space accounting.
     pub credits: Arc<dyn Credits>,
-    /// Reader to be told about objects and commits.
+    /// The reader, which is notified of objects and commits.
     pub listener: Arc<dyn CommitListener>,
     pub settings: DataSettings,
     /// For bodies on their way, shared with the reader.
@@ -183,7 +185,7 @@ impl WriteLog {
             log.replay(recovered);
             background.spawn(log.clone().keep_room());
             background.spawn(log.clone().leave_journal());
-            background.spawn(log.clone().settle_answers());
+            background.spawn(log.clone().settle_write_behind());
         }
         background.spawn(log.clone().seal_in_time());
         (log, background.guard())
@@ -217,6 +219,17 @@ impl WriteLog {
     /// Memory charged for uncommitted data, in bytes.
     pub fn dirty_bytes(&self) -> u64 {
         self.backlog.bytes()
+    }
+    /// The error of the last upload or commit that has failed.
+    pub fn last_failure(&self) -> Option<WriteFailure> {
+        self.backlog.last_failure()
+    }
+    /// Whether a file has uncommitted data, and is not known to have lost its last name.
+    pub fn is_dirty_and_named(&self, ino: Ino) -> bool {
+        self.files.peek(ino).is_some_and(|file| {
+            let st = file.state.read();
+            !st.is_removed && st.dirty_attr().is_some()
+        })
     }
     /// The cluster has ended the session, and the log has dropped its dirty data.
     pub fn is_fenced(&self) -> bool {
@@ -255,9 +268,9 @@ impl WriteLog {
         }
     }
 
-    /// Frees what the journal has of answered operations when their partitions know them.
-    async fn settle_answers(self: Arc<Self>) {
-        self.records.settle_answers().await;
+    /// Frees the journal's records of write-behind operations when their partitions know them.
+    async fn settle_write_behind(self: Arc<Self>) {
+        self.records.settle_write_behind().await;
     }
 
     /// When the journal's disk has failed, commits what was acknowledged, and makes the journal void.
@@ -273,7 +286,7 @@ impl WriteLog {
         if left > 0 {
             tracing::warn!(files = left, "files that cannot be committed have no journal any more");
         }
-        self.records.answers_settled().await;
+        self.records.write_behind_settled().await;
         self.records.end();
         for file in files {
             file.changed.notify_waiters();

@@ -8,8 +8,10 @@
 //!
 //! After a power loss any of its pages may be missing, also those that say that a write was committed long ago and
 //! overwritten since. Such a write must not be replayed. So a write counts only if the inode is still the version that
-//! the journal knows: the newest that a writer had seen, or that a commit of the journal made. The same holds in a new
-//! session, where the partitions do not recognise the journal's commits.
+//! the journal knows: the newest that a writer had seen, or that a commit of the journal made.
+//!
+//! In a new session the partitions do not recognise the journal's commits. Without a power loss its writes count if
+//! size and mtime show that neither those commits nor other clients have written the file.
 
 use super::Replay;
 use crate::{
@@ -44,13 +46,13 @@ impl Replay {
         let recovered = &mut self.recovered;
         let numbers: Vec<u64> = recovered.pending.values().flat_map(|p| p.intents.iter().map(|i| i.number)).collect();
         metadata.resume_commits(&numbers);
-        let is_complete = self.is_complete;
+        let (is_complete, is_same_boot) = (self.is_complete, self.is_same_boot);
         let mut checks = Vec::new();
         for (ino, mut p) in std::mem::take(&mut recovered.pending) {
             checks.push(async move {
                 let verdict = match is_complete {
                     true => attributes(metadata, ino).await.map(|attr| check_complete(&p, &attr)),
-                    false => check_version(metadata, ino, &mut p).await,
+                    false => check_version(metadata, ino, &mut p, is_same_boot).await,
                 };
                 (ino, p, verdict)
             });
@@ -96,18 +98,23 @@ fn check_complete(p: &Pending, attr: &Attr) -> ReplayVerdict {
     }
 }
 
-/// The verdict for a journal that may lack records. Finishes the commits that were in flight.
-async fn check_version(metadata: &dyn FileMetadata, ino: Ino, p: &mut Pending) -> FsResult<ReplayVerdict> {
+/// The verdict for a journal that may lack records, or whose session has ended. Finishes its commits in flight.
+async fn check_version(
+    metadata: &dyn FileMetadata,
+    ino: Ino,
+    p: &mut Pending,
+    is_same_boot: bool,
+) -> FsResult<ReplayVerdict> {
     let never = Deadline::never();
     let is_foreign = !p.intents.is_empty() && is_written_by_others(p, &attributes(metadata, ino).await?);
     for intent in std::mem::take(&mut p.intents) {
         let (number, file) = (intent.number, &intent.file);
-        let answer = match intent.append {
+        let reply = match intent.append {
             true => pace::meta(&never, || metadata.commit_appended(number, file.clone())).await,
             false if is_foreign => continue, // if it never arrived, it would replace their bytes now
             false => pace::meta(&never, || metadata.commit(number, file.clone())).await,
         };
-        match answer {
+        match reply {
             Ok(attr) if attr.change > p.known => (p.known, p.fingerprint) = (attr.change, Fingerprint::of(&attr)),
             Ok(_) => {}
             Err(FsError::TooOld) => {} // executed; what it made of the file is not known
@@ -119,7 +126,12 @@ async fn check_version(metadata: &dyn FileMetadata, ino: Ino, p: &mut Pending) -
     if p.writes.is_empty() && p.sets.is_empty() {
         return Ok(ReplayVerdict::Skip);
     }
-    let is_unchanged = !is_foreign && p.known != Hlc(0) && attributes(metadata, ino).await?.change == p.known;
+    if is_foreign || p.known == Hlc(0) {
+        return Ok(ReplayVerdict::Conflict);
+    }
+    let attr = attributes(metadata, ino).await?;
+    let is_unwritten = is_same_boot && p.fingerprint.is_known() && !is_written_by_others(p, &attr);
+    let is_unchanged = attr.change == p.known || (attr.change > p.known && is_unwritten);
     Ok(if is_unchanged { ReplayVerdict::Replay } else { ReplayVerdict::Conflict })
 }
 

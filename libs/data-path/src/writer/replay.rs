@@ -7,8 +7,8 @@ use super::{
 };
 use crate::{
     journal::{
-        AnswerRecords, Baseline, Journal, JournalError, JournalSettings, Pending, PendingWrite, Recovered,
-        RecoveryMode, Unfinished,
+        Baseline, Journal, JournalError, JournalSettings, Pending, PendingWrite, Recovered, RecoveryMode, Unfinished,
+        WriteBehindRecords,
     },
     sums::BlockSums,
 };
@@ -21,6 +21,8 @@ pub struct Replay {
     pub(super) recovered: Recovered,
     /// No record is missing, and the partitions recognise the commits: the boot and the session are the writer's.
     pub(super) is_complete: bool,
+    /// No record is missing, whatever the session.
+    pub(super) is_same_boot: bool,
 }
 
 impl Replay {
@@ -39,21 +41,26 @@ impl Replay {
                 journal.release(&[intent.place]);
             }
         }
-        let is_complete = mode == RecoveryMode::SameBoot && before == session;
-        Ok(Replay { journal: Arc::new(journal), recovered, is_complete })
+        let is_same_boot = mode == RecoveryMode::SameBoot;
+        Ok(Replay {
+            journal: Arc::new(journal),
+            recovered,
+            is_complete: is_same_boot && before == session,
+            is_same_boot,
+        })
     }
 }
 
-impl AnswerRecords {
-    /// The answered operations in a journal that was read. To be called once, before the data path takes the replay:
-    /// that keeps their records until they are released, and does nothing else with them.
-    pub fn of(replay: &mut Replay) -> AnswerRecords {
-        AnswerRecords::new(replay.journal.clone(), std::mem::take(&mut replay.recovered.answers))
+impl WriteBehindRecords {
+    /// The write-behind operations in a journal that was read. To be called once, before the data path takes the
+    /// replay: that keeps their records until they are released, and does nothing else with them.
+    pub fn of(replay: &mut Replay) -> WriteBehindRecords {
+        WriteBehindRecords::new(replay.journal.clone(), std::mem::take(&mut replay.recovered.write_behind))
     }
 }
 
 impl WriteLog {
-    /// Puts everything that is not settled back: commits without an answer first, to be sent again as they were, then
+    /// Puts everything that is not settled back: commits without a reply first, to be sent again as they were, then
     /// the other writes in order.
     pub(super) fn replay(&self, recovered: Recovered) {
         let unfinished: Vec<u64> =
@@ -73,6 +80,7 @@ impl WriteLog {
         let file = self.files.get(ino);
         let mut st = file.state.lock();
         st.known = Baseline { version: pending.known, fingerprint: pending.fingerprint };
+        st.truncated_to = pending.truncated_to;
         let written = pending.writes.iter().filter_map(|w| w.mtime).max().unwrap_or_else(|| self.now());
         let mut marks = std::mem::take(&mut pending.mtime_marks).into_iter().peekable();
         for write in std::mem::take(&mut pending.writes) {
@@ -123,7 +131,7 @@ impl WriteLog {
         if st.must_seal(w.offset, len, &cx) {
             self.committer.close(st);
         }
-        let _ = self.backlog.take_space(len); // it was lent when the write was acknowledged (PROTOCOL 35)
+        let _ = self.backlog.take_space(len); // it was delegated when the write was acknowledged (PROTOCOL 35)
         let stamp =
             Stamp { mtime: w.mtime, written: w.written, record: Some((w.lsn, w.place)), sums: BlockSums::default() };
         self.put(file.ino, st, w.offset, &w.bytes, &cx, stamp);

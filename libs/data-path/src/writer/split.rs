@@ -1,6 +1,6 @@
 //! Appends that reach the client in two writes.
 //!
-//! Linux sends the part of a write that completes an uncached page by itself, and the rest only after the answer. Both
+//! Linux sends the part of a write that completes an uncached page by itself, and the rest only after the reply. Both
 //! go into one batch, or another mount's append could be committed between them. Nothing tells such a first part from a
 //! write that happens to end with a page, so it is buffered like any other, and its batch stays open for a moment.
 //!

@@ -1,7 +1,7 @@
 //! Batches become objects, in parallel.
 
 use super::{
-    CommitListener,
+    CommitListener, WriteFailure,
     background::Background,
     backlog::Backlog,
     file::{File, Status},
@@ -15,7 +15,7 @@ use crate::{
     settings::DataSettings,
 };
 use fusefs_deadline::Headway;
-use fusefs_types::{FsError, Ino, ObjectId, SessionId, ids::Incarnation};
+use fusefs_types::{Ino, ObjectId, SessionId, ids::Incarnation};
 use std::{
     sync::{
         Arc,
@@ -131,8 +131,7 @@ impl Uploader {
                 Err(_) if cancelled.load(Ordering::Acquire) => return, // a truncation has taken the batch out
                 Err(e) => {
                     tracing::warn!(ino = %file.ino, error = %e, "upload failed, the data stays in memory");
-                    let verdict = (!e.is_transient()).then_some(FsError::Io);
-                    self.backlog.after_failure(file, verdict, attempt, tries).await;
+                    self.backlog.after_failure(file, WriteFailure::Store(e), attempt, tries).await;
                 }
             }
             tries += 1;

@@ -146,8 +146,8 @@ mod tests {
     use super::*;
     use std::collections::VecDeque;
 
-    /// A stream of uploads, as many at a time as are allowed. The wire takes `each` ms per object, one after the other,
-    /// and the answer comes `delay` ms later. Returns how many are allowed in the end.
+    /// A stream of uploads, as many at a time as are allowed. The link takes `each` ms per object, one after the other,
+    /// and the response comes `delay` ms later. Returns how many are allowed in the end.
     fn stream(flow: &mut Flow, now: &mut Instant, delay: u64, each: u64) -> usize {
         let (mut wire, mut under_way) = (*now, VecDeque::new());
         for _ in 0..5000 {

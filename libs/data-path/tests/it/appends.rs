@@ -1,4 +1,4 @@
-//! O_APPEND writes that are answered before the partition gives them their offset.
+//! O_APPEND writes that are acknowledged before the partition gives them their offset.
 
 use crate::rig::{F, Rig, append, body, fresh_op};
 use fusefs_data_path::{
@@ -114,7 +114,7 @@ async fn no_commit_parts_an_append_that_the_kernel_has_split() {
     }
 }
 
-/// The client has heard that the file grew, and its extents are from before that: their end must not read as zeroes.
+/// The client has learned that the file grew, and its extents are from before that: their end must not read as zeroes.
 /// Checks: SEMANTICS following-a-file.
 #[tokio::test(start_paused = true)]
 async fn what_others_appended_before_is_not_read_as_zeroes() {

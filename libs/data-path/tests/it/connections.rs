@@ -1,4 +1,4 @@
-//! Connections to an S3 server that have died without a word. Real sockets, so real time.
+//! Connections to an S3 server that have died silently. The sockets are real, so time is real, too.
 
 use crate::{
     rig::{F, TestClock, body},
@@ -32,16 +32,16 @@ const LONG: Duration = Duration::from_secs(60);
 const SILENCE: Duration = Duration::from_secs(1);
 const BODY: Bytes = Bytes::from_static(b"x");
 
-/// Answers each request with the same body.
+/// Responds to each request with the same body.
 #[derive(Default)]
 struct Server {
     /// Bytes of the body besides the first one.
     more: AtomicU64,
     /// Connections so far.
     accepted: AtomicU64,
-    /// The server has forgotten this many of the first ones: they stay open, and it answers nothing on them.
+    /// The server has forgotten this many of the first ones: they stay open, and it never responds on them.
     forgotten: AtomicU64,
-    /// How long an answer takes.
+    /// How long a response takes.
     pause_ms: AtomicU64,
     requests: AtomicU64,
 }
@@ -79,8 +79,8 @@ impl Server {
             sleep_until(Instant::now() + Duration::from_millis(self.pause_ms.load(SeqCst))).await;
             // The client may have gone.
             let body = text(1 + self.more.load(SeqCst) as usize);
-            let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-            let _ = socket.write_all(answer.as_bytes()).await;
+            let reply = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+            let _ = socket.write_all(reply.as_bytes()).await;
         }
     }
 }
@@ -115,7 +115,7 @@ async fn many_requests_share_a_few_connections() {
     assert!(opened <= 4 * AT_ONCE as u64, "{opened} connections");
 }
 
-/// This one answers each GET with the whole object.
+/// This server responds to each GET with the whole object.
 #[tokio::test]
 async fn a_store_that_ignores_ranges_gives_what_was_asked_for() {
     let (server, store) = Server::start(Timeouts { connect: LONG, attempt: LONG, silence: LONG }).await;
@@ -177,7 +177,7 @@ async fn a_write_on_a_dead_connection_does_not_wait_for_its_timeout() {
     assert!(met, "no connection is ever used again");
 }
 
-/// The store may execute the copy that it has not answered when the file and its object are gone.
+/// The store may execute the copy that it has not responded to when the file and its object are gone.
 #[tokio::test]
 async fn a_write_that_was_sent_twice_is_left_to_the_sweep() {
     let (server, store) = Server::start(Timeouts { connect: LONG, attempt: LONG, silence: SILENCE }).await;
@@ -198,7 +198,7 @@ async fn a_write_that_was_sent_twice_is_left_to_the_sweep() {
     assert_eq!(path.write_stats().retries.load(SeqCst), 0, "no write failed");
 }
 
-/// Each answer takes longer than an old connection may be silent.
+/// Each response takes longer than an old connection may be silent.
 #[tokio::test]
 async fn a_slow_store_is_waited_for() {
     let (server, store) = Server::start(Timeouts { connect: LONG, attempt: LONG, silence: SILENCE }).await;

@@ -160,7 +160,7 @@ async fn io_timeout_bounds_every_wait() {
     assert!(begin.elapsed() <= Duration::from_secs(5 * 7 + 1), "{:?}", begin.elapsed());
 }
 
-/// During the upload, and while the partition does not answer.
+/// During the upload, and while the partition does not respond.
 #[tokio::test(start_paused = true)]
 async fn objects_of_an_append_whose_caller_went_away_are_left_to_the_sweep() {
     for stored in [0, 1] {
@@ -191,8 +191,8 @@ async fn a_fenced_session_ends_everything_at_once() {
     assert_eq!(r.path.dirty_bytes(), 0);
 }
 
-/// The cluster ended the session just after the partition had executed a commit, and this client hears of both in the
-/// other order.
+/// The cluster ended the session just after the partition had executed a commit, and this client learns of the two in
+/// reverse order.
 #[tokio::test(start_paused = true)]
 async fn a_commit_may_be_answered_after_the_fence() {
     let r = Rig::new(DataSettings::default());
@@ -202,7 +202,7 @@ async fn a_commit_may_be_answered_after_the_fence() {
     r.path.fence();
     sleep_until(Instant::now() + Duration::from_secs(10)).await;
     assert_eq!(r.committed(), body(100, 1));
-    assert_eq!(r.metadata.outstanding(), [], "the answer was taken");
+    assert!(r.metadata.outstanding().is_empty(), "the answer was taken");
     assert_eq!((r.path.dirty_bytes(), r.path.fsync(F).await), (0, Err(FsError::Stale)));
 }
 

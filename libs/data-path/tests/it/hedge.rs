@@ -11,7 +11,7 @@ use std::{
 };
 use tokio::time::{Instant, sleep_until};
 
-/// A store that has answered 200 reads in 10 ms each.
+/// A store that has served 200 reads in 10 ms each.
 async fn learned() -> (Arc<Faulty>, Hedged) {
     let plan = FaultPlan { latency_min: Duration::from_millis(10), ..FaultPlan::default() };
     let faulty = Faulty::new(MemoryStore::new(), plan);

@@ -21,7 +21,7 @@ use std::{
 
 const MIB: u64 = 1 << 20;
 
-/// A store that knows which of its answers are still alive, and how many bytes are on their way.
+/// A store that knows which of its responses are still alive, and how many bytes are in flight.
 struct Watched {
     store: Arc<MemoryStore>,
     alive: Arc<AtomicU64>,
@@ -29,7 +29,7 @@ struct Watched {
     most_moving: AtomicU64,
 }
 
-/// An answer's body, counted until the last slice of it is gone.
+/// The body of a response, counted until the last slice of it is gone.
 struct Body(Bytes, Arc<AtomicU64>);
 
 impl AsRef<[u8]> for Body {

@@ -70,7 +70,7 @@ async fn extents_that_an_open_brought_are_not_asked_for_unless_the_file_changed_
     r.path.fsync(F).await.expect("fsync");
     late.arrived(old);
     assert_eq!(r.path.read(F, 0, 3).await.expect("read"), b"new"[..]);
-    // Another client changes the file; the answer to the earlier question comes last.
+    // Another client changes the file; the reply to the earlier query comes last.
     let (slow, quick) = (r.path.first_extents(F), r.path.first_extents(F));
     let old = r.metadata.extents(F, 0, 1 << 20).await.expect("extents");
     let newest = r.metadata.set_mtime(F, Time(7)).expect("mtime").change;
@@ -171,13 +171,13 @@ async fn what_is_read_now_takes_the_place_of_what_was_read_before() {
 
 /// A client whose cache is smaller than what it writes keeps to its budget.
 #[tokio::test(start_paused = true)]
-async fn a_small_file_that_one_commit_has_written_is_read_without_a_question() {
+async fn a_small_file_that_one_commit_has_written_is_read_without_a_query() {
     let r = Rig::new(DataSettings::default());
-    for (written, whole, questions) in [("first", "first", 0), ("second", "second", 0), ("th", "thcond", 1)] {
+    for (written, whole, queries) in [("first", "first", 0), ("second", "second", 0), ("th", "thcond", 1)] {
         r.write(0, written.as_bytes()).await.expect("write");
         r.path.fsync(F).await.expect("fsync");
         assert_eq!(r.path.read(F, 0, 100).await.expect("read"), whole.as_bytes());
-        assert_eq!(r.metadata.count("extents"), questions, "{written}");
+        assert_eq!(r.metadata.count("extents"), queries, "{written}");
     }
     r.write(0, b"fourth").await.expect("write");
     r.path.fsync(F).await.expect("fsync");
@@ -198,7 +198,7 @@ async fn own_writes_are_cached_within_the_budget() {
     }
 }
 
-/// How often answers were waited for, one after the other, while the file was read as the kernel does it.
+/// How often responses were waited for, one after the other, while the file was read as the kernel does it.
 async fn rounds(r: &Rig, path: &DataPath, all: &[u8]) -> u64 {
     r.faulty.set(|p| p.latency_min = Duration::from_secs(1));
     let begin = Instant::now();
@@ -227,11 +227,11 @@ async fn an_object_of_two_mebibytes_is_read_in_one_round() {
     assert_eq!(rounds(&r, &r.cold_over(r.faulty.clone()), &all).await, 1);
 }
 
-/// Holds all answers to reads back until it is told to give them.
+/// Holds back all responses to reads until it is told to release them.
 struct Holding {
     store: Arc<MemoryStore>,
     gets: AtomicU64,
-    /// Has no permit, ever. Its end lets the answers go.
+    /// Never has a permit. Closing it releases the responses.
     held: Semaphore,
 }
 
@@ -253,7 +253,7 @@ impl ObjectStore for Holding {
     }
 }
 
-/// The kernel reads 128 KiB after the other. What the whole file needs is asked for before the first answer comes.
+/// The kernel reads 128 KiB at a time. What the whole file needs is requested before the first response comes.
 /// Checks: SEMANTICS read-ahead.
 #[tokio::test(start_paused = true)]
 async fn two_mebibytes_cost_one_round_trip_of_the_store() {
@@ -265,13 +265,13 @@ async fn two_mebibytes_cost_one_round_trip_of_the_store() {
             assert!(path.read(F, (i * (128 << 10)) as u64, 128 << 10).await.expect("read") == want);
         }
     };
-    let answer = async {
+    let reply = async {
         // Paused time goes on when all tasks wait.
         sleep_until(Instant::now() + Duration::from_secs(1)).await;
         store.held.close();
         store.gets.load(Relaxed)
     };
-    let ((), begun) = tokio::join!(read, answer);
+    let ((), begun) = tokio::join!(read, reply);
     assert!(begun > 0, "nothing was asked for");
     assert_eq!(store.gets.load(Relaxed), begun, "reads that waited for the first answer");
 }

@@ -20,9 +20,9 @@ struct World {
     given: Mutex<String>,
     /// They have a cloud role: each time they give out another one, which lasts so long.
     life: Option<Duration>,
-    /// They cannot be asked.
+    /// They cannot be queried.
     away: Mutex<bool>,
-    /// How often they were asked.
+    /// How often they were queried.
     asked: Mutex<u32>,
     /// Requests that the store has refused.
     refused: Mutex<u32>,
@@ -145,7 +145,7 @@ async fn keys_that_expire_are_replaced_before_their_end() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_refuses_for_good_costs_the_masters_a_question_a_second() {
+async fn a_store_that_refuses_for_good_costs_the_masters_a_query_a_second() {
     let world = Arc::<World>::default();
     world.change("first");
     let store = open(&world);
@@ -175,14 +175,30 @@ async fn a_refusal_is_not_final_while_no_master_says_whether_there_are_newer_key
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_is_given_up_while_it_asks_leaves_the_question_to_the_next_one() {
+async fn a_request_that_is_given_up_while_it_asks_leaves_the_query_to_the_next_one() {
     let world = Arc::<World>::default();
     world.change("first");
     let store = open(&world);
     world.change("second");
     let put = |key: &'static str| store.put(key, Bytes::from_static(b"body"), PutMode::Any);
-    // The store refuses both after 10 ms; the answer of the masters would come after 15 ms.
+    // The store refuses both after 10 ms; the masters' reply would come after 15 ms.
     let (given_up, done) = tokio::join!(timeout(Duration::from_millis(12), put("a")), put("b"));
     assert!(given_up.is_err());
     done.expect("the masters have newer keys");
+}
+
+/// Checks: SEMANTICS rotation.
+#[tokio::test(start_paused = true)]
+async fn an_idle_store_has_valid_keys_when_the_masters_go_away() {
+    let life = Duration::from_secs(3600);
+    let world = Arc::new(World { life: Some(life), ..World::default() });
+    let store = open(&world);
+    sleep_until(Instant::now() + 10 * life).await;
+    *world.away.lock() = true;
+    store.put("k", Bytes::from_static(b"body"), PutMode::Any).await.unwrap();
+    let asked = *world.asked.lock();
+    assert!((15..=21).contains(&asked), "{asked} times in 10 lives");
+    drop(store);
+    sleep_until(Instant::now() + 2 * life).await;
+    assert_eq!(*world.asked.lock(), asked, "a closed store asks for keys");
 }

@@ -59,13 +59,10 @@ fn opening_a_directory_removes_half_written_bodies_of_dead_writers_only() {
     let writing = make("self.00000000000000aa.0");
     writing.lock().expect("lock");
     drop(make("self.00000000000000ab.0"));
-    // As earlier versions name them: no pid is above 2^22.
-    let own = format!("{}.0", std::process::id());
-    drop((make(&own), make("4194305.0")));
     DirStore::open(dir.path()).expect("open");
     let entries = std::fs::read_dir(&tmp).expect("list").map(|e| e.expect("entry").file_name());
     let left: BTreeSet<_> = entries.map(|name| name.into_string().expect("name")).collect();
-    assert_eq!(left, BTreeSet::from(["self.00000000000000aa.0".to_owned(), own]));
+    assert_eq!(left, BTreeSet::from(["self.00000000000000aa.0".to_owned()]));
 }
 
 /// Where locks end at the machine, another one takes a body that is being written for a left one.

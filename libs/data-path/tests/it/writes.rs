@@ -188,7 +188,7 @@ async fn commits_carry_the_mtime_until_an_explicit_one_is_set() {
     assert!(r.metadata.attr(F).is_some_and(|a| a.mtime > stamp), "later writes stamp again");
 }
 
-/// The commit with an mtime may be on its way when utimens comes: its answer is awaited first.
+/// The commit with an mtime may be in flight when utimens comes: its reply is awaited first.
 #[tokio::test(start_paused = true)]
 async fn an_explicit_mtime_waits_for_commits_on_their_way() {
     let r = Rig::seeded(DataSettings::default(), 3);
@@ -221,8 +221,9 @@ async fn writes_that_saw_an_older_truncation_are_clipped() {
     r.metadata.set_size(F, 60).expect("another client truncates");
     r.write(0, body(5, 3)).await.expect("write, now knowing it");
     r.path.fsync(F).await.expect("fsync");
-    let seqs: Vec<u64> = r.metadata.committed().iter().map(|c| c.trunc_seq).collect();
-    assert_eq!(seqs, [0, 0, 1], "each commit says what its writes had seen");
+    let cut = r.metadata.attr(F).expect("attributes").trunc_seq;
+    let has_seen: Vec<bool> = r.metadata.committed().iter().map(|c| c.trunc_seq >= cut).collect();
+    assert_eq!(has_seen, [false, false, true], "each commit says what its writes had seen");
     assert_eq!(r.committed(), [&body(5, 3), &body(100, 1)[5..50], &body(100, 2)[..10]].concat());
 }
 

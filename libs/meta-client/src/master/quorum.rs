@@ -1,5 +1,5 @@
-//! Calls of people, who should soon hear that the masters have lost their quorum. An election is waited for, and so is
-//! a master that is slow.
+//! Calls made by users, who should soon learn that the masters have lost their quorum. These calls still wait for an
+//! election, and for a master that is slow.
 
 use super::{MasterClient, refusal, unanswered};
 use crate::edges::SHOW;
@@ -13,7 +13,7 @@ use futures::future::join_all;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// Between two looks, and before the first one: masters that are well answer sooner.
+/// Pause between two checks, and before the first one: healthy masters reply sooner.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// A master counts as hopeless when all looks of this time have found it so: if it is started again, it may be back.
 /// Not longer than [`SHOW`], so a single look at a silent server is enough.
@@ -28,21 +28,21 @@ impl MasterClient {
     pub async fn call_with_quorum(&self, call: MasterCall, limit: Duration) -> Result<MasterReply, MasterRefusal> {
         tokio::select! {
             biased;
-            answer = self.call_within(call, limit) => answer,
+            reply = self.call_within(call, limit) => reply,
             lost = self.quorum_lost() => Err(lost),
         }
     }
 
-    /// Returns when no master can be expected to answer a call.
+    /// Returns when no master can be expected to reply to a call.
     async fn quorum_lost(&self) -> MasterRefusal {
         let begin = Instant::now();
         loop {
             sleep_until(Instant::now() + LOOK_EVERY).await;
             let masters = self.masters();
             let found = join_all(masters.iter().map(|addr| self.stays_hopeless(addr))).await;
-            let all = masters.into_iter().zip(found).map(|(addr, why)| Some((addr, why?)));
+            let all = masters.into_iter().zip(found).map(|(addr, why)| Some((addr, why?.into())));
             if let Some(reasons) = all.collect::<Option<BTreeMap<_, _>>>().filter(|all| !all.is_empty()) {
-                return refusal(FsError::Unavailable, &unanswered(begin, &reasons));
+                return refusal(FsError::Unavailable, &unanswered(begin, &reasons).text);
             }
         }
     }
@@ -60,13 +60,13 @@ impl MasterClient {
         }
     }
 
-    /// Why this master can neither lead nor name a leader: it is away, or reaches no majority of the masters. None = it
-    /// may answer yet.
+    /// Why this master can neither lead nor name a leader: it is unreachable, or reaches no majority of the masters.
+    /// None = it may still reply.
     async fn hopeless(&self, addr: &str) -> Option<String> {
         let credential = self.settings.credential.present();
         let envelope = Envelope { credential, ..self.identity.envelope(0, SHOW) };
-        let question = MasterCall::OwnFaults; // each master answers at once, whether it has a leader or not
-        let asked = timeout(SHOW, self.transport.master(addr, envelope, &question));
+        let query = MasterCall::OwnFaults; // each master replies at once, whether it has a leader or not
+        let asked = timeout(SHOW, self.transport.master(addr, envelope, &query));
         let shown = async { timeout(SHOW, self.transport.reaches(addr)).await.unwrap_or(false) };
         match tokio::join!(asked, shown) {
             (Ok(Ok(Ok(MasterReply::Faults(faults, _)))), _) => {

@@ -187,7 +187,7 @@ impl ReplyCache {
     }
 
     /// The leader's reply, if all of it is known. For an open, the caller has checked that the file is kept.
-    pub fn answer(&mut self, partition: PartitionId, read: &Read, is_local: IsLocal<'_>) -> Option<ReadReply> {
+    pub fn reply(&mut self, partition: PartitionId, read: &Read, is_local: IsLocal<'_>) -> Option<ReadReply> {
         let attr = self.attr(read.route().ino)?;
         Some(match read {
             Read::GetAttr { .. } => ReadReply::Attr(attr),

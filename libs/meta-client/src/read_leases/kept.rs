@@ -1,6 +1,9 @@
 //! Files whose last close this mount withholds, so that it can open them again without an RPC (PROTOCOL 102). Pure.
 //!
 //! To their leaders they are open. A mount that goes silent pins them, so they take a small share of any limit.
+//!
+//! Small files that were read under a lease within the last minute count as open. If the mount stops responding,
+//! removing them frees their quota but not their objects.
 
 use fusefs_types::{
     Attr, FileKind, Ino, PartitionId,

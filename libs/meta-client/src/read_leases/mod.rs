@@ -14,7 +14,7 @@ use ahead::{AheadPlanner, directory_of};
 pub(crate) use cache::IsLocal;
 use cache::{ReplyCache, opened_attr};
 use fusefs_types::{
-    Ino, PartitionId,
+    Ino, Name, PartitionId,
     hooks::HOOKS,
     ops::{Read, ReadLeaseGrant, ReadReply},
     quota::{Amount, Limited},
@@ -90,7 +90,7 @@ pub(crate) struct ReadLeases {
     in_flight: u64,
     doubt_until_ns: u64,
     tickets: u64,
-    pub planted: Option<ReadLeaseBug>,
+    pub injected: Option<ReadLeaseBug>,
 }
 
 impl ReadLeases {
@@ -104,12 +104,12 @@ impl ReadLeases {
             in_flight: 0,
             doubt_until_ns: 0,
             tickets: 0,
-            planted: None,
+            injected: None,
         }
     }
 
     fn has_bug(&self, bug: ReadLeaseBug) -> bool {
-        HOOKS && self.planted == Some(bug)
+        HOOKS && self.injected == Some(bug)
     }
 
     /// Ends all leases: the mutation will not wait for them, and may reach any partition.
@@ -124,8 +124,8 @@ impl ReadLeases {
         self.doubt_until_ns = doubted_ns.map_or(self.doubt_until_ns, |now_ns| now_ns.saturating_add(DOUBT_NS));
     }
 
-    /// Counts a read, and answers it if the lease holds and the cache can.
-    pub fn answer(
+    /// Counts a read, and serves it if the lease holds and the cache can.
+    pub fn reply(
         &mut self,
         partition: PartitionId,
         read: &Read,
@@ -146,7 +146,7 @@ impl ReadLeases {
         {
             return None;
         }
-        let reply = self.cache.answer(partition, read, is_local)?;
+        let reply = self.cache.reply(partition, read, is_local)?;
         if let Some(dir) = directory_of(read) {
             self.ahead.hit(&mut self.cache, dir);
         }
@@ -154,6 +154,22 @@ impl ReadLeases {
             self.ahead.opened(&mut self.cache, partition, read, &reply, true);
         }
         Some(reply)
+    }
+
+    /// What is left of the lease, if it covers all these entries. They then need no leases of their own.
+    pub fn cover_entries(
+        &self,
+        partition: PartitionId,
+        entries: &[(Ino, Name, Ino)],
+        now_ns: u64,
+    ) -> Option<ReadReply> {
+        let (mutations, until_ns) = self.partitions.get(&partition)?.valid;
+        let is_cached = |(dir, name, ino): &(Ino, Name, Ino)| {
+            self.cache.names(*dir).and_then(|names| names.find(name)?).is_some_and(|(found, _)| found == *ino)
+        };
+        let lease_ms = u32::try_from(until_ns.checked_sub(now_ns)? / 1_000_000).ok()?;
+        (mutations == self.mutations && entries.iter().all(is_cached))
+            .then(|| ReadReply::EntryLeases { granted: vec![true; entries.len()], lease_ms })
     }
 
     /// After a miss: a directory whose first page is worth fetching. [`ReadLeases::listed`] must follow.

@@ -67,7 +67,7 @@ impl Reader {
         reader
     }
     fn cached(&mut self, read: &Read) -> Option<ReadReply> {
-        self.0.answer(PARTITION, read, LOCAL, 0)
+        self.0.reply(PARTITION, read, LOCAL, 0)
     }
     fn send(&mut self, read: Read) -> Sent {
         let (request, ticket) = self.0.request(PARTITION, &read, LOCAL, 0).unwrap();
@@ -88,10 +88,10 @@ impl Reader {
         let grant = ReadLeaseGrant { lease_ms, position, changes, opened: Vec::new(), narrow };
         self.0.accept(&ticket, &read, ReadReply::Leased(Box::new(ReadReply::Attr(attr(ino))), grant), LOCAL, 0);
     }
-    /// The files whose attributes are answered from the cache.
+    /// The files whose attributes are served from the cache.
     fn cached_files(&mut self, now_ns: u64) -> Vec<u64> {
-        let mut answer = |ino| self.0.answer(PARTITION, &Read::GetAttr { ino: Ino(ino) }, LOCAL, now_ns);
-        (10..20).filter(|ino| answer(*ino).is_some()).collect()
+        let mut reply = |ino| self.0.reply(PARTITION, &Read::GetAttr { ino: Ino(ino) }, LOCAL, now_ns);
+        (10..20).filter(|ino| reply(*ino).is_some()).collect()
     }
     fn open(&mut self, ino: u64, changes: &[InodeChange]) {
         let sent = self.send(open(ino));

@@ -5,13 +5,13 @@ use fusefs_meta_client::{CallError, Components, EventStream, MapStream, MetaClie
 use fusefs_types::{
     Attr, Clock, ClusterId, FileKind, FsError, Hlc, Incarnation, Ino, KeyRange, MountId, Name, NodeId, PartitionId,
     ReplicaId, Rng, SessionId, StoreId, Time, Token, VolumeId,
-    answered::{AnsweredBatch, BatchAnswer},
     cluster::*,
     ids::OpId,
     ops::*,
     problems::NO_QUORUM,
     stream::{ClientEvent, ServerBody, ServerEvent},
     txn::{PartReply, TxnMessage},
+    write_behind::{WriteBehindBatch, WriteBehindReply},
 };
 use futures::StreamExt;
 use parking_lot::Mutex;
@@ -31,7 +31,7 @@ pub const NODES: [&str; 3] = ["n1:1", "n2:1", "n3:1"];
 pub enum Act {
     /// Executes, but the reply never arrives.
     LoseReply,
-    /// Never answers and executes nothing.
+    /// Never replies and executes nothing.
     Hang,
     Refuse(Refusal),
     /// Has too much of this client under way to look at the call.
@@ -45,12 +45,12 @@ pub struct State {
     pub master_leader: Option<String>,
     /// Followers name this one.
     pub master_hint: Option<String>,
-    /// Followers pass calls on to the leading master instead, as real ones do. Who asks for maps hears who leads.
+    /// Followers forward calls to the leading master instead, as real ones do. A request for maps learns who leads.
     pub forwards: bool,
     /// Masters that are there reach no majority of the others.
     pub lonely: bool,
     pub leaders: BTreeMap<PartitionId, String>,
-    /// NotLeader answers carry the leader.
+    /// NotLeader replies carry the leader.
     pub hints: bool,
     pub map: VolumeMap,
     pub script: BTreeMap<String, VecDeque<Act>>,
@@ -69,17 +69,17 @@ pub struct State {
     pub secret: bytes::Bytes,
     /// Calls that masters got, also those that they refused.
     pub asked: u32,
-    /// Generation of the map that metanodes name with their answers to writes.
+    /// Generation of the map that metanodes name in their replies to writes.
     pub named: u64,
     /// Feature level that they name.
     pub level: u32,
     /// Everything that reached a metanode: (address, envelope, name).
     pub seen: Vec<(String, Envelope, &'static str)>,
     pub executed: BTreeMap<OpId, u32>,
-    /// Highest place that a partition has applied of what this client answered by itself.
+    /// Highest sequence number that a partition has applied of this client's write-behind operations.
     pub marks: BTreeMap<PartitionId, u64>,
     /// Each batch that reached a leader, with what it opened.
-    pub batches: Vec<(AnsweredBatch, Vec<Ino>)>,
+    pub batches: Vec<(WriteBehindBatch, Vec<Ino>)>,
     pub too_old: Vec<OpId>,
     pub events: BTreeMap<String, mpsc::Sender<Result<ServerEvent, CallError>>>,
     pub opened_streams: u32,
@@ -91,16 +91,18 @@ pub struct State {
     pub around: BTreeMap<String, String>,
     /// Streams of maps from the leading master; they end with this list. None = it gives none.
     pub watched: Option<Vec<MapSender>>,
+    /// Renewals ask for the mount's credential.
+    pub wants_token: bool,
 }
 
 type MapSender = mpsc::Sender<Result<Result<VolumeMap, MasterRefusal>, CallError>>;
 
 fn refuse(error: FsError) -> MasterRefusal {
-    MasterRefusal { error, message: "refused".into(), leader: None }
+    MasterRefusal { error, message: "refused".into(), leader: None, cause: None }
 }
 
 impl State {
-    /// What the leading master answers.
+    /// The reply of the leading master.
     fn lead(&mut self, call: &MasterCall) -> Result<MasterReply, MasterRefusal> {
         self.master_calls.push(format!("{call:?}").chars().take_while(|c| c.is_alphanumeric()).collect());
         match call {
@@ -122,6 +124,9 @@ impl State {
                         map_generation: self.map.generation,
                         space: self.space,
                         secret: self.secret.clone(),
+                        wants_token: self.wants_token,
+                        upload_tag: String::new(),
+                        wants_store_access: false,
                     })),
                 }
             }
@@ -136,7 +141,7 @@ pub struct Fake(pub Mutex<State>);
 
 impl Fake {
     pub fn new() -> Arc<Fake> {
-        let mut state = State { hints: true, map: map(1), ..State::default() };
+        let mut state = State { hints: true, map: map(1), level: fusefs_types::ops::FLOOR_LEVEL, ..State::default() };
         state.master_leader = Some(MASTERS[2].into());
         state.leaders = [(PartitionId(1), NODES[0].to_owned()), (PartitionId(2), NODES[1].to_owned())].into();
         Arc::new(Fake(Mutex::new(state)))
@@ -293,7 +298,7 @@ impl Transport for Fake {
         read: &Read,
     ) -> Result<Reply<ReadReply>, CallError> {
         let act = self.arrive(addr, &envelope, read.name()).await?;
-        let head = ReplyHead::default();
+        let head = ReplyHead { level: self.with(|s| s.level), ..ReplyHead::default() };
         if let Some(Act::Refuse(r)) = act {
             return Ok(Reply { head, result: Err(r) });
         }
@@ -307,14 +312,14 @@ impl Transport for Fake {
         Ok(Reply { head, result: owner.map(|_| ReadReply::Attr(attr(read.route().ino))) })
     }
 
-    async fn answered(
+    async fn write_behind(
         &self,
         addr: &str,
         envelope: Envelope,
         partition: PartitionId,
-        batch: &AnsweredBatch,
+        batch: &WriteBehindBatch,
         opened: &[Ino],
-    ) -> Result<Reply<BatchAnswer>, CallError> {
+    ) -> Result<Reply<WriteBehindReply>, CallError> {
         let act = self.arrive(addr, &envelope, "answered").await?;
         let head = ReplyHead::default();
         if let Some(Act::Refuse(r)) = act {
@@ -326,9 +331,9 @@ impl Transport for Fake {
                 return Err(Refusal { leader: leader.filter(|_| s.hints), ..FsError::NotLeader.into() });
             }
             s.batches.push((batch.clone(), opened.to_vec()));
-            let mark = s.marks.entry(partition).or_default();
-            *mark = (batch.first + batch.ops.len() as u64).saturating_sub(1).max(*mark);
-            Ok(BatchAnswer { mark: *mark, ..BatchAnswer::default() })
+            let watermark = s.marks.entry(partition).or_default();
+            *watermark = (batch.first + batch.ops.len() as u64).saturating_sub(1).max(*watermark);
+            Ok(WriteBehindReply { watermark: *watermark, ..WriteBehindReply::default() })
         });
         if matches!(act, Some(Act::LoseReply)) {
             return Err(CallError::lost("connection reset"));
@@ -361,12 +366,17 @@ impl Transport for Fake {
             }
             if matches!(call, MasterCall::OwnFaults) {
                 let text = "no quorum: start the others".into();
-                let fault = Fault { key: NO_QUORUM.into(), subject: String::new(), text, for_ms: 0 };
+                let fault = Fault { key: NO_QUORUM.into(), subject: String::new(), text, for_ms: 0, job: None };
                 return Ok(Ok(MasterReply::Faults(s.lonely.then_some(fault).into_iter().collect(), 0)));
             }
             if s.master_leader.as_deref() != Some(addr) && !(s.forwards && s.master_leader.is_some()) {
                 let leader = s.master_hint.clone();
-                return Ok(Err(MasterRefusal { error: FsError::NotLeader, message: "not the leader".into(), leader }));
+                return Ok(Err(MasterRefusal {
+                    error: FsError::NotLeader,
+                    message: "not the leader".into(),
+                    leader,
+                    cause: None,
+                }));
             }
             Ok(s.lead(call))
         })

@@ -1,4 +1,4 @@
-//! What a mount waits for: its own list, and what the masters hear of it.
+//! What a mount waits for: its own list, and what it reports to the masters.
 
 use crate::fake::*;
 use fusefs_meta_client::MetaClient;
@@ -94,7 +94,7 @@ async fn an_idle_mount_soon_notices_that_no_master_leads() {
     until("the fault", SOON, || own(&client, "masters-away").is_some()).await;
 }
 
-/// The mount asks a master that does not lead and passes calls on: the answers do not tell who leads.
+/// The mount calls a master that does not lead and forwards calls, so the replies do not show who leads.
 #[tokio::test(start_paused = true)]
 async fn a_mount_follows_the_leading_master_although_others_answer_it() {
     let fake = Fake::new();

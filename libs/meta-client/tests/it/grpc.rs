@@ -3,18 +3,18 @@
 use crate::fake::{attr, chmod, lookup};
 use fusefs_meta_client::{GrpcTransport, Transport};
 use fusefs_proto::{
-    convert::{answered, master, ops, stream as convert},
+    convert::{master, ops, stream as convert, write_behind},
     master::v1::{MasterRequest, MasterResponse},
     metanode::v1::{self as pb, metanode_server},
 };
 use fusefs_types::{
     FsError, Ino, PartitionId, SessionId, Token,
-    answered::{AnsweredBatch, BatchAnswer},
     cluster::{MasterCall, MasterReply},
     ops::{Envelope, ReadReply, Reply, ReplyHead, WriteReply},
     stream::{ClientBody, ClientEvent, ServerBody, ServerEvent},
+    write_behind::{WriteBehindBatch, WriteBehindReply},
 };
-use fusefs_wire::calls::CallCounts;
+use fusefs_wire::framed::CallCounts;
 use futures::{StreamExt, stream::BoxStream};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -34,12 +34,12 @@ impl metanode_server::Metanode for Server {
         let reply = Reply { head: ReplyHead::default(), result: Ok(ReadReply::Xattr(vec![7; 65536].into())) };
         Ok(Response::new(ops::read_response(&reply)))
     }
-    /// Answers with what it was sent.
-    async fn answered(&self, r: Request<pb::AnsweredRequest>) -> Result<Response<pb::AnsweredResponse>, Status> {
-        let (_, partition, batch, opened) = answered::from_request(r.into_inner()).unwrap();
+    /// Replies with what it was sent.
+    async fn answered(&self, r: Request<pb::WriteBehindRequest>) -> Result<Response<pb::WriteBehindResponse>, Status> {
+        let (_, partition, batch, opened) = write_behind::from_request(r.into_inner()).unwrap();
         let numbers = vec![(partition.0, batch.delegation), (opened[0].0, opened[1].0)];
-        let answer = BatchAnswer { mark: batch.first, numbers, ..BatchAnswer::default() };
-        Ok(Response::new(answered::response(&Reply { head: ReplyHead::default(), result: Ok(answer) })))
+        let reply = WriteBehindReply { watermark: batch.first, numbers, ..WriteBehindReply::default() };
+        Ok(Response::new(write_behind::response(&Reply { head: ReplyHead::default(), result: Ok(reply) })))
     }
     async fn node(&self, _: Request<pb::NodeRequest>) -> Result<Response<pb::NodeResponse>, Status> {
         Err(Status::unauthenticated("no token"))
@@ -49,14 +49,14 @@ impl metanode_server::Metanode for Server {
     }
     type MasterStream = BoxStream<'static, Result<MasterResponse, Status>>;
 
-    /// Answers with the credential, in parts.
+    /// Replies with the credential, in parts.
     async fn master(&self, r: Request<MasterRequest>) -> Result<Response<Self::MasterStream>, Status> {
         let (envelope, ..) = master::from_request(r.into_inner()).unwrap();
         let parts = master::responses(&Ok(MasterReply::MountToken(envelope.credential)));
         Ok(Response::new(futures::stream::iter(parts).map(Ok).boxed()))
     }
     async fn stream(&self, r: Request<Streaming<pb::ClientEvent>>) -> Result<Response<Self::StreamStream>, Status> {
-        // Answers every event with a question whose number is the ack plus one.
+        // Replies to every event with a query whose number is the ack plus one.
         let events = r.into_inner().map(|e| {
             let e = convert::from_client_event(e?).map_err(|_| Status::invalid_argument("event"))?;
             let hello = e.envelope.is_some();
@@ -96,10 +96,11 @@ async fn calls_and_streams_over_loopback() {
     assert!(matches!(reply.result, Ok(ReadReply::Xattr(v)) if v.len() == 65536));
 
     let (session, token) = (SessionId(1), Token::default());
-    let batch = AnsweredBatch { session, token, delegation: 8, first: 3, ops: Vec::new(), ends: false };
-    let reply = transport.answered(&addr, envelope.clone(), PartitionId(4), &batch, &[Ino(5), Ino(6)]).await.unwrap();
-    let answer = reply.result.unwrap();
-    assert_eq!((answer.mark, answer.numbers), (3, vec![(4, 8), (5, 6)]));
+    let batch = WriteBehindBatch { session, token, delegation: 8, first: 3, ops: Vec::new(), ends: false };
+    let reply =
+        transport.write_behind(&addr, envelope.clone(), PartitionId(4), &batch, &[Ino(5), Ino(6)]).await.unwrap();
+    let response = reply.result.unwrap();
+    assert_eq!((response.watermark, response.numbers), (3, vec![(4, 8), (5, 6)]));
 
     let secret = Envelope { credential: vec![5; 32].into(), ..envelope.clone() };
     let passed = transport.pass_master(&addr, secret, &MasterCall::Info).await.unwrap();
@@ -119,7 +120,7 @@ async fn calls_and_streams_over_loopback() {
     assert_eq!(transport.node(&addr, envelope, &call).await.unwrap_err().error, FsError::Unauthenticated);
 }
 
-/// To a metanode of an earlier version the greeting of a mount without HTTP is a broken request.
+/// To a metanode of an earlier version the handshake of a mount without HTTP is a broken request.
 #[tokio::test]
 async fn a_mount_works_with_a_metanode_that_speaks_grpc_alone() {
     let (addr, transport, before) = (serve().await, GrpcTransport::new(), CallCounts::now());

@@ -9,7 +9,7 @@ mod tokens;
 mod wires;
 
 use fake::*;
-use fusefs_meta_client::{Holders, MasterClient, MetaClient, MetaSettings};
+use fusefs_meta_client::{MasterClient, MetaClient, MetaSettings, SessionListener};
 use fusefs_types::{
     FsError, Ino, KeyRange, NodeId, PartitionId, ReplicaId, VolumeId,
     cluster::{MasterCall, Member, VolumeSpace},
@@ -82,8 +82,8 @@ async fn an_election_is_waited_for_and_a_lost_quorum_is_named() {
         advance(Duration::from_secs(10)).await;
         fake.with(|s| s.master_leader = Some(MASTERS[1].into()));
     };
-    let (answer, ()) = tokio::join!(ask(), election);
-    assert!(answer.is_ok(), "{answer:?}");
+    let (reply, ()) = tokio::join!(ask(), election);
+    assert!(reply.is_ok(), "{reply:?}");
 
     loses(MASTERS[1]);
     fake.with(|s| s.lonely = true);
@@ -264,7 +264,7 @@ async fn an_unknown_owner_is_no_verdict_while_no_master_answers() {
     let fake = Fake::new();
     let client = connect(&fake).await;
     fake.with(|s| {
-        // The range was granted a moment ago; this client has not heard of it.
+        // The range was granted a moment ago; this client has not learned of it.
         s.map.generation = 2;
         s.map.partitions[1].ranges = vec![KeyRange::inos(500, 1 << 51)];
         s.down = MASTERS.iter().map(|m| ((*m).to_owned(), "cut off".to_owned())).collect();
@@ -437,8 +437,8 @@ async fn acknowledgements_of_a_lost_call_are_sent_again() {
         client.acknowledge(op);
     }
     let mut floor = 0;
-    let answered = fake.with(|s| s.seen.clone());
-    for range in answered.iter().flat_map(|(_, e, _)| &e.acks) {
+    let replied = fake.with(|s| s.seen.clone());
+    for range in replied.iter().flat_map(|(_, e, _)| &e.acks) {
         assert!(range.first <= floor + 1, "a gap before {range:?}");
         floor = floor.max(range.last);
     }
@@ -490,7 +490,7 @@ async fn a_partition_that_is_away_counts_with_what_it_said_last() {
 #[derive(Default)]
 struct Odd(parking_lot::Mutex<Vec<String>>);
 
-impl Holders for Odd {
+impl SessionListener for Odd {
     fn holds(&self, ino: Ino) -> bool {
         ino.0 % 2 == 1
     }
@@ -510,9 +510,10 @@ async fn freed_locks_and_broken_streams_are_told() {
     let fake = Fake::new();
     let client = connect(&fake).await;
     let odd = Arc::new(Odd::default());
-    client.set_holders(odd.clone());
+    client.set_listener(odd.clone());
     settle().await;
-    let turns = [7, 9].map(|ino| LockTurn { ino: Ino(ino), owner: None }).to_vec();
+    let owner = fusefs_types::lock::LockOwner { space: fusefs_types::lock::LockSpace::Posix, id: 1 };
+    let turns = [7, 9].map(|ino| LockTurn { ino: Ino(ino), owner }).to_vec();
     let body = ServerBody::LocksFreed { group: PartitionId(1), turns };
     fake.with(|s| s.events[NODES[0]].clone()).try_send(Ok(ServerEvent { id: 2, body })).unwrap();
     settle().await;
@@ -523,14 +524,14 @@ async fn freed_locks_and_broken_streams_are_told() {
 
 /// Checks: PROTOCOL 45.
 #[tokio::test(start_paused = true)]
-async fn holder_questions_are_answered_and_broken_streams_come_back() {
+async fn open_file_queries_are_answered_and_broken_streams_come_back() {
     let fake = Fake::new();
     let client = connect(&fake).await;
-    client.set_holders(Arc::new(Odd::default()));
+    client.set_listener(Arc::new(Odd::default()));
     settle().await;
     assert_eq!(fake.with(|s| s.opened_streams), 3, "one per metanode");
     let ask = |id| {
-        let body = ServerBody::HoldersAsked { group: PartitionId(1), term: 4, inos: (1..=4).map(Ino).collect() };
+        let body = ServerBody::HeldInodesQuery { group: PartitionId(1), term: 4, inos: (1..=4).map(Ino).collect() };
         fake.with(|s| s.events[NODES[0]].clone()).try_send(Ok(ServerEvent { id, body })).unwrap();
     };
     ask(2);
@@ -538,14 +539,14 @@ async fn holder_questions_are_answered_and_broken_streams_come_back() {
     let log = CLIENT_EVENTS.with(Arc::clone);
     let (addr, event) = log.lock().last().cloned().unwrap();
     assert_eq!((addr.as_str(), event.ack), (NODES[0], 2));
-    let want = |order| ClientBody::Holders {
+    let want = |order| ClientBody::HeldInodes {
         group: PartitionId(1),
         term: 4,
         asked: (1..=4).map(Ino).collect(),
         held: vec![Ino(1), Ino(3)],
         order,
     };
-    let ClientBody::Holders { order: first, .. } = event.body else { panic!("{event:?}") };
+    let ClientBody::HeldInodes { order: first, .. } = event.body else { panic!("{event:?}") };
     assert_eq!(event.body, want(first));
 
     fake.with(|s| s.events.remove(NODES[0]));
@@ -560,7 +561,7 @@ async fn holder_questions_are_answered_and_broken_streams_come_back() {
     assert_eq!(
         log.lock()
             .iter()
-            .filter(|(_, e)| matches!(&e.body, ClientBody::Holders { order, .. } if e.body == want(*order)))
+            .filter(|(_, e)| matches!(&e.body, ClientBody::HeldInodes { order, .. } if e.body == want(*order)))
             .count(),
         2
     );
@@ -579,7 +580,23 @@ async fn close_ends_the_session_and_the_background_work() {
     assert_eq!(fake.with(|s| s.master_calls.len()), calls);
 }
 
-/// Levels only rise, and answers overtake each other. A refusal may be of a server that does not have the partition.
+/// Checks: PROTOCOL 4.
+#[tokio::test(start_paused = true)]
+async fn a_commit_waits_until_its_partition_is_at_the_floor() {
+    use fusefs_types::ops::{Commit, CommitFile, FLOOR_LEVEL, Write};
+    let fake = Fake::new();
+    fake.with(|s| s.level = FLOOR_LEVEL - 1);
+    let client = connect(&fake).await;
+    let file =
+        CommitFile { ino: Ino(2), trunc_seq: 9, pieces: vec![], mtime: None, grow_to: 0, kill_priv: false, set: None };
+    let mut commit = std::pin::pin!(client.write(client.fuse_op(2), Write::Commit(Commit { files: vec![file] })));
+    assert!(tokio::time::timeout(Duration::from_secs(5), &mut commit).await.is_err());
+    assert!(fake.with(|s| s.executed.is_empty()));
+    fake.with(|s| s.level = FLOOR_LEVEL);
+    commit.await.unwrap();
+}
+
+/// Levels only rise, and replies overtake each other. A refusal may be of a server that does not have the partition.
 #[tokio::test(start_paused = true)]
 async fn the_level_of_a_partition_is_the_highest_that_its_leader_has_told() {
     let fake = Fake::new();

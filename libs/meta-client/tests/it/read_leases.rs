@@ -1,7 +1,7 @@
 //! When a client asks for read leases, and how it reports the files that it has released.
 
 use crate::{advance, fake::*};
-use fusefs_meta_client::{Holders, MetaClient};
+use fusefs_meta_client::{MetaClient, SessionListener};
 use fusefs_types::{Ino, SessionId};
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
@@ -27,7 +27,7 @@ async fn a_restarted_client_asks_for_no_lease_until_its_replay_has_ended() {
 
 struct ClosedFiles(Mutex<Vec<Ino>>);
 
-impl Holders for ClosedFiles {
+impl SessionListener for ClosedFiles {
     fn holds(&self, _: Ino) -> bool {
         false
     }
@@ -45,7 +45,7 @@ async fn closes_are_reported_after_an_outage() {
     let client = connect(&fake).await;
     fake.with(|s| s.down.extend(NODES.map(|node| (node.to_owned(), "refused".to_owned()))));
     client.use_read_leases(1 << 20);
-    client.set_holders(Arc::new(ClosedFiles(Mutex::new(vec![Ino(7)]))));
+    client.set_listener(Arc::new(ClosedFiles(Mutex::new(vec![Ino(7)]))));
     advance(Duration::from_secs(30)).await;
     assert!(!has_seen(&fake, "close"));
     fake.with(|s| s.down.clear());

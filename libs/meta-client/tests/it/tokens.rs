@@ -95,3 +95,13 @@ async fn a_master_that_does_not_know_the_new_token_gets_the_one_before() {
     takes(&fake, &[]);
     assert!(masters.call(MasterCall::GetMap(fusefs_types::VolumeId(5))).await.is_err());
 }
+
+#[tokio::test(start_paused = true)]
+async fn masters_that_want_the_token_of_a_session_get_it_once() {
+    let fake = Fake::new();
+    let client = connect(&fake).await;
+    fake.with(|s| s.wants_token = true);
+    advance(Duration::from_secs(60)).await;
+    assert_eq!(fake.with(|s| s.master_calls.iter().filter(|call| *call == "OpenSession").count()), 2);
+    assert!(client.lease_valid());
+}

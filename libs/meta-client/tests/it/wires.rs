@@ -1,4 +1,4 @@
-//! Ways around cut wires, as the client takes them.
+//! The routes that the client takes around broken links.
 
 use crate::{Odd, advance, fake::*, settle};
 use fusefs_meta_client::{MetaClient, MetaSettings};
@@ -79,11 +79,11 @@ async fn metanodes_are_not_asked_all_the_time_for_masters_that_are_away() {
 async fn events_of_a_metanode_behind_a_cut_wire_come_through_another_one() {
     let fake = Fake::new();
     let client = connect(&fake).await;
-    client.set_holders(Arc::new(Odd::default()));
+    client.set_listener(Arc::new(Odd::default()));
     settle().await;
     let log = CLIENT_EVENTS.with(Arc::clone);
     let asked = async || {
-        let body = ServerBody::HoldersAsked { group: PartitionId(1), term: 4, inos: vec![Ino(1)] };
+        let body = ServerBody::HeldInodesQuery { group: PartitionId(1), term: 4, inos: vec![Ino(1)] };
         let to = fake.with(|s| s.events[NODES[0]].clone());
         to.try_send(Ok(ServerEvent { id: 2, body })).unwrap();
         settle().await;

@@ -26,6 +26,7 @@ const PARTS: &[Part] = &[
     Partition::check_trash,
     Partition::check_delegations,
     crate::ops::flock::fsck,
+    crate::ops::shared_memory::fsck,
     crate::ops::quota::fsck,
     crate::ops::owners::fsck,
 ];
@@ -89,9 +90,12 @@ impl Partition {
             if inode.kind == FileKind::Symlink && inode.size != inode.target.len() as u64 {
                 say("size is not the target's".into());
             }
-            let xattrs = if inode.xattrs == 0 { 0 } else { self.xattrs_of(ino).count() };
+            let xattrs = if inode.xattrs == 0 { 0 } else { self.xattr_charges(ino).count() };
             if xattrs != inode.xattrs as usize {
                 say(format!("{} xattrs, {xattrs} found", inode.xattrs));
+            }
+            if inode.xattr_bytes > 0 && inode.xattr_bytes != self.count_xattr_bytes(ino) {
+                say(format!("{} bytes of xattrs, {} found", inode.xattr_bytes, self.count_xattr_bytes(ino)));
             }
             if inode.allocated > 0 || self.t.covered.contains(&ino) || covers.contains_key(&ino) {
                 self.check_allocated(ino, &inode, covers.get(&ino)).into_iter().for_each(say);
@@ -138,6 +142,7 @@ impl Partition {
         }
         let covers = self.t.covers.iter().filter_map(|(_, c)| c.data);
         let bytes = covers.fold(bytes, |sum, data| sum.saturating_add(data.len));
+        let bytes = self.t.inodes.iter().fold(bytes, |sum, (_, inode)| sum.saturating_add(inode.xattr_bytes));
         if bytes != self.meta.bytes {
             problems.push(format!("bytes counter {}, extents say {bytes}", self.meta.bytes));
         }
@@ -270,7 +275,7 @@ impl Partition {
             problems.push(format!("trash: {kept} names and {:?}, counted {:?}", self.count_kept(), self.kept));
         }
     }
-    /// Delegations: each is the newest one of its session, or the one before, and has inode numbers for itself.
+    /// Delegations: each is the newest one of its session, or the one before, and has its own inode numbers.
     fn check_delegations(&self, problems: &mut Vec<String>) {
         for (number, d) in self.t.delegations.iter() {
             if enough(problems) {

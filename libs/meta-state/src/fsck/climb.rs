@@ -1,30 +1,56 @@
-//! Directories inside each other. In every circle there is a directory with a lower number than all others there, so
-//! its parent has a higher one. Such directories come from moves, and near the root, where new directories go to any
-//! partition. From each of them the way up is followed until it comes to a directory with a lower number.
+//! Finds directories that are inside each other. Every cycle has a directory with a lower number than all others in it,
+//! so its parent has a higher one. Such directories come from moves, and occur near the root, where new directories go
+//! to any partition. From each of them a walk follows the parents until it reaches a directory with a lower number.
 
 use fusefs_types::{FileKind, Ino, check::CheckedInode};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Ways that are followed at the same time.
 const WAYS_MAX: usize = 1024;
-/// Directories on one way.
+/// Directories that a walk remembers. It continues beyond them, but cannot name a longer cycle.
 const STEPS_MAX: usize = 4096;
 /// Directories that wait for their turn before no more inodes are read.
 const WAITING_MAX: usize = 64 << 10;
 /// Parents that are remembered.
 const PARENTS_MAX: usize = 64 << 10;
 
+/// The way up from one directory. Its memory does not grow with the depth of the tree.
+struct UpwardWay {
+    first: Ino,
+    last: Ino,
+    /// Its first [`STEPS_MAX`] directories, and the number of all.
+    start: Vec<Ino>,
+    len: usize,
+    /// Where the walk was when its length was last a power of two. A walk in a cycle returns there (Brent).
+    mark: Ino,
+}
+
+impl UpwardWay {
+    fn at(first: Ino) -> UpwardWay {
+        UpwardWay { first, last: first, start: vec![first], len: 1, mark: first }
+    }
+
+    fn push(&mut self, parent: Ino) {
+        (self.last, self.len) = (parent, self.len + 1);
+        if self.len <= STEPS_MAX {
+            self.start.push(parent);
+        }
+        if self.len.is_power_of_two() {
+            self.mark = parent;
+        }
+    }
+}
+
 /// Ways up.
 #[derive(Default)]
 pub(super) struct Climb {
     /// Where ways begin that are not followed yet.
     waiting: Vec<Ino>,
-    /// Each from its first directory on.
-    ways: Vec<Vec<Ino>>,
-    /// Parents that were asked for in this climb. Many ways lead through the same large directory, whose entries its
-    /// partition counts for each answer.
+    ways: Vec<UpwardWay>,
+    /// Parents that were queried in this climb. Many walks lead through the same large directory, whose entries its
+    /// partition counts for each reply.
     parents: BTreeMap<Ino, Ino>,
-    /// Ways that were given up because they are too long.
+    /// Cycles that have too many directories for a closer look.
     pub too_long: u64,
 }
 
@@ -43,49 +69,46 @@ impl Climb {
         while self.ways.len() < WAYS_MAX
             && let Some(first) = self.waiting.pop()
         {
-            self.ways.push(vec![first]);
+            self.ways.push(UpwardWay::at(first));
         }
-        let last: BTreeSet<Ino> = self.ways.iter().filter_map(|way| way.last().copied()).collect();
+        let last: BTreeSet<Ino> = self.ways.iter().map(|way| way.last).collect();
         if last.is_empty() {
             self.parents.clear(); // the next climb may be an hour later
         }
         last.into_iter().collect()
     }
-    /// Goes on as far as parents are known, with the `answers` about [`Climb::directories`]. Returns directories that
+    /// Goes on as far as parents are known, with the `replies` about [`Climb::directories`]. Returns directories that
     /// seem to be inside each other: they were read at different times.
-    pub fn step(&mut self, answers: &BTreeMap<Ino, CheckedInode>) -> Vec<Ino> {
+    pub fn step(&mut self, replies: &BTreeMap<Ino, CheckedInode>) -> Vec<Ino> {
         if self.parents.len() > PARENTS_MAX {
             self.parents.clear();
         }
-        self.parents.extend(answers.values().map(|i| (i.ino, i.parent)));
-        let (parents, mut circles, mut too_long) = (&self.parents, Vec::new(), 0);
+        self.parents.extend(replies.values().map(|i| (i.ino, i.parent)));
+        let (parents, mut cycles, mut too_long) = (&self.parents, Vec::new(), 0);
         self.ways.retain_mut(|way| {
-            let Some(first) = way.first().copied() else { return false };
-            let mut gone = true; // unless there is an answer about the last directory
-            while let Some(parent) = way.last().and_then(|last| parents.get(last)).copied() {
+            let mut gone = true; // unless there is a reply about the last directory
+            while let Some(parent) = parents.get(&way.last).copied() {
                 gone = false;
-                if parent == first {
-                    circles.extend(way.iter().copied());
+                if parent == way.first && way.len <= STEPS_MAX {
+                    cycles.append(&mut way.start);
+                } else if parent == way.first {
+                    too_long += 1;
                 }
-                // A circle without the first directory is found from another one.
-                if parent <= first || way.contains(&parent) {
+                // A cycle without the first directory is found from another one.
+                if parent <= way.first || parent == way.mark {
                     return false;
                 }
                 way.push(parent);
-                if way.len() > STEPS_MAX {
-                    too_long += 1;
-                    return false;
-                }
             }
             !gone
         });
         self.too_long += too_long;
-        circles
+        cycles
     }
 }
 
-/// Circles among directories, by their parents. Each begins with its lowest number.
-pub(super) fn circles(parents: &BTreeMap<Ino, Ino>) -> Vec<Vec<Ino>> {
+/// Cycles among directories, by their parents. Each begins with its lowest number.
+pub(super) fn cycles(parents: &BTreeMap<Ino, Ino>) -> Vec<Vec<Ino>> {
     let (mut done, mut out) = (BTreeSet::new(), Vec::new());
     for start in parents.keys() {
         let (mut way, mut at) = (Vec::new(), *start);
@@ -98,10 +121,10 @@ pub(super) fn circles(parents: &BTreeMap<Ino, Ino>) -> Vec<Vec<Ino>> {
         }
         // Back on this way: else it ends, or meets an earlier one.
         if let Some(i) = way.iter().position(|ino| *ino == at) {
-            let mut circle = way.split_off(i);
-            let lowest = (0..circle.len()).min_by_key(|n| circle[*n]).unwrap_or(0);
-            circle.rotate_left(lowest);
-            out.push(circle);
+            let mut cycle = way.split_off(i);
+            let lowest = (0..cycle.len()).min_by_key(|n| cycle[*n]).unwrap_or(0);
+            cycle.rotate_left(lowest);
+            out.push(cycle);
         }
     }
     out
@@ -128,9 +151,9 @@ mod tests {
             if asked.is_empty() {
                 break;
             }
-            let answers: BTreeMap<Ino, CheckedInode> =
+            let replies: BTreeMap<Ino, CheckedInode> =
                 asked.iter().filter_map(|ino| Some((*ino, *known.get(ino)?))).collect();
-            found.extend(climb.step(&answers).iter().map(|ino| ino.0));
+            found.extend(climb.step(&replies).iter().map(|ino| ino.0));
             all.extend(asked.iter().map(|ino| ino.0));
         }
         assert_eq!((climb.too_long, climb.parents.len()), (0, 0));
@@ -138,15 +161,34 @@ mod tests {
     }
 
     #[test]
-    fn every_circle_is_found_from_its_lowest_directory() {
+    fn every_cycle_is_found_from_its_lowest_directory() {
         assert_eq!(climbed(&[(1, 1), (2, 1), (3, 2), (4, 3)]), (vec![], vec![]), "nothing points upwards");
         // 5 was moved into 9, which is below 2.
         assert_eq!(climbed(&[(1, 1), (2, 1), (5, 9), (9, 2)]), (vec![], vec![5, 9]));
         assert_eq!(climbed(&[(1, 1), (5, 9)]), (vec![], vec![5, 9]), "9 was deleted meanwhile");
-        let circle = [(1, 1), (2, 1), (7, 5), (5, 9), (9, 7), (3, 9), (6, 6)];
-        assert_eq!(climbed(&circle).0, [6, 5, 9, 7], "3 is below a circle, and not in one");
-        let parents = circle.iter().map(|(i, p)| (Ino(*i), Ino(*p))).collect();
-        assert_eq!(circles(&parents), [vec![Ino(5), Ino(9), Ino(7)], vec![Ino(6)]]);
+        let cycle = [(1, 1), (2, 1), (7, 5), (5, 9), (9, 7), (3, 9), (6, 6)];
+        assert_eq!(climbed(&cycle).0, [6, 5, 9, 7], "3 is below a circle, and not in one");
+        let parents = cycle.iter().map(|(i, p)| (Ino(*i), Ino(*p))).collect();
+        assert_eq!(cycles(&parents), [vec![Ino(5), Ino(9), Ino(7)], vec![Ino(6)]]);
+    }
+
+    #[test]
+    fn a_tree_of_any_depth_is_followed_to_its_root() {
+        let deepest = 10 + 3 * STEPS_MAX as u64;
+        let chain = (11..=deepest).map(|ino| (ino, ino - 1));
+        let (found, asked) = climbed(&chain.chain([(1, 1), (10, 1), (2, deepest)]).collect::<Vec<_>>());
+        assert_eq!((found.len(), asked.len()), (0, 3 * STEPS_MAX + 2));
+    }
+
+    #[test]
+    fn a_cycle_that_is_too_long_to_name_does_not_pass() {
+        let last = 2 + STEPS_MAX as u64;
+        let cycle = (3..=last).map(|ino| (ino, ino - 1)).chain([(2, last)]);
+        let known = BTreeMap::from_iter(cycle.map(|(ino, parent)| (Ino(ino), directory(ino, parent))));
+        let mut climb = Climb::default();
+        known.values().for_each(|i| climb.add(i));
+        assert_eq!(climb.directories(), [Ino(2)]);
+        assert_eq!((climb.step(&known), climb.too_long), (vec![], 1));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! inode has not changed from one time to the other, no name of it came or went meanwhile, because every such change
 //! leaves its stamp on the inode. Then what was read is true at one moment.
 
-use super::{climb::circles, contradiction::Contradiction};
+use super::{climb::cycles, contradiction::Contradiction};
 use fusefs_types::{
     FileKind, Ino,
     check::{CheckedInode, CheckedName},
@@ -26,7 +26,7 @@ pub(super) struct CloserLook {
     /// True: the inode itself was seen before, and not only a name of it.
     inodes: BTreeMap<Ino, bool>,
     /// They are directories that seem to be inside each other, and names do not matter.
-    pub circle: bool,
+    pub cycle: bool,
     before: BTreeMap<Ino, CheckedInode>,
     names: BTreeMap<Ino, NamesOf>,
 }
@@ -40,8 +40,8 @@ pub(super) struct CloserVerdict {
 }
 
 impl CloserLook {
-    pub fn new(inodes: BTreeMap<Ino, bool>, circle: bool) -> CloserLook {
-        CloserLook { inodes, circle, ..CloserLook::default() }
+    pub fn new(inodes: BTreeMap<Ino, bool>, cycle: bool) -> CloserLook {
+        CloserLook { inodes, cycle, ..CloserLook::default() }
     }
     /// The inodes, in ascending order.
     pub fn inodes(&self) -> Vec<Ino> {
@@ -64,8 +64,8 @@ impl CloserLook {
     }
     /// Compares the inodes as they were before and after their names were read.
     pub fn judge(&self, after: &BTreeMap<Ino, CheckedInode>) -> CloserVerdict {
-        if self.circle {
-            return self.judge_circles(after);
+        if self.cycle {
+            return self.judge_cycles(after);
         }
         let (mut verdict, none) = (CloserVerdict::default(), NamesOf::default());
         for ino in self.inodes.keys() {
@@ -82,13 +82,13 @@ impl CloserLook {
         }
         verdict
     }
-    fn judge_circles(&self, after: &BTreeMap<Ino, CheckedInode>) -> CloserVerdict {
+    fn judge_cycles(&self, after: &BTreeMap<Ino, CheckedInode>) -> CloserVerdict {
         let parents = |wanted: &dyn Fn(&CheckedInode, &CheckedInode) -> bool| {
             let both = self.inodes.keys().filter_map(|ino| Some((self.before.get(ino)?, after.get(ino)?)));
-            circles(&both.filter(|(a, b)| wanted(a, b)).map(|(_, i)| (i.ino, i.parent)).collect())
+            cycles(&both.filter(|(a, b)| wanted(a, b)).map(|(_, i)| (i.ino, i.parent)).collect())
         };
-        let found: Vec<Contradiction> = parents(&is_settled).into_iter().map(Contradiction::Circle).collect();
-        // A circle among directories that change all the time may be none.
+        let found: Vec<Contradiction> = parents(&is_settled).into_iter().map(Contradiction::Cycle).collect();
+        // A cycle among directories that change all the time may not be real.
         let again = if found.is_empty() { parents(&|_, _| true).concat() } else { Vec::new() };
         CloserVerdict { found, again }
     }
@@ -121,7 +121,7 @@ fn judge(before: &CheckedInode, after: &CheckedInode, names: &NamesOf, verdict: 
         FileKind::Directory => (links > 0, parent) == (i.links > 0, i.parent),
         _ => links == i.links,
     });
-    // Subdirectories and the list of nameless inodes were read together with the inode.
+    // Subdirectories and the list of orphans were read together with the inode.
     if !names_fit && !is_settled(before, after) {
         verdict.again.push(i.ino);
         return;

@@ -10,7 +10,7 @@ use std::fmt;
 /// Records of a volume that cannot be true together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Contradiction {
-    /// Link count, parent, or the partition's list of nameless inodes do not fit the names.
+    /// Link count, parent, or the partition's list of orphans do not fit the names.
     Links {
         /// The inode as it is.
         inode: CheckedInode,
@@ -28,7 +28,7 @@ pub enum Contradiction {
     /// A name that takes its inode for something else.
     OtherType(CheckedInode, CheckedName),
     /// Directories inside each other, which no path from the root reaches.
-    Circle(Vec<Ino>),
+    Cycle(Vec<Ino>),
 }
 
 impl Contradiction {
@@ -65,7 +65,7 @@ impl Contradiction {
                 let (directory, child, kind) = (Ino::ROOT, inode.ino, inode.kind);
                 vec![set_links(inode, links, parent, true), Mend::AddName { directory, name, child, kind, mended }]
             }
-            Contradiction::ManyNames(..) | Contradiction::OtherType(..) | Contradiction::Circle(_) => Vec::new(),
+            Contradiction::ManyNames(..) | Contradiction::OtherType(..) | Contradiction::Cycle(_) => Vec::new(),
         }
     }
 
@@ -95,7 +95,7 @@ fn set_links(inode: &CheckedInode, links: u32, parent: Ino, private: bool) -> Me
     Mend::SetLinks { ino: inode.ino, change: inode.change, links, parent, private }
 }
 
-/// A type as people call it.
+/// The name that users know a file type by.
 fn kind(kind: FileKind) -> &'static str {
     match kind {
         FileKind::Directory => "directory",
@@ -134,7 +134,7 @@ impl fmt::Display for Contradiction {
             Contradiction::OtherType(i, name) => {
                 write!(f, "{}: inode {} is a {}, not a {}", place(name), i.ino, kind(i.kind), kind(name.kind))
             }
-            Contradiction::Circle(inos) => {
+            Contradiction::Cycle(inos) => {
                 let inos: Vec<String> = inos.iter().map(Ino::to_string).collect();
                 write!(f, "directories inside each other, without a way from the root: {}", inos.join(", "))
             }

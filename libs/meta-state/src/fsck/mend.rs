@@ -10,11 +10,8 @@ use fusefs_types::{
     limits,
 };
 
-/// From this level of the group on a link count that is the wanted one already is no sign that it was corrected.
-const LOOKS_AGAIN: u32 = 3;
-
 /// Executes a correction. Conflict: the partition is not any more as the check has seen it, a transaction is changing
-/// it, or a session has the directory for itself.
+/// it, or the directory is delegated.
 pub(crate) fn mend(p: &mut Partition, cx: &Cx, mend: &Mend) -> FsResult<()> {
     if !p.owns(mend.route()) {
         return Err(FsError::WrongRange);
@@ -48,10 +45,6 @@ fn set_links(p: &mut Partition, cx: &Cx, mend: &Mend) -> FsResult<()> {
     let Mend::SetLinks { ino, change, links, parent, private } = mend else { return Err(FsError::Invalid) };
     let mut inode = p.inode_to_change(*ino)?;
     let mode = if *private { inode.mode & !0o77 } else { inode.mode };
-    let made = (inode.nlink, inode.parent, inode.mode) == (*links, *parent, mode);
-    if p.level() < LOOKS_AGAIN && made && p.is_nameless(*ino) == (*links == 0) {
-        return Ok(()); // as replicas of earlier versions do
-    }
     locks::link_free(p, *ino)?;
     // Also if the link count is the wanted one by now: a new hard link may have made it so, and it is one too low.
     if inode.change != *change {
@@ -75,7 +68,7 @@ fn set_links(p: &mut Partition, cx: &Cx, mend: &Mend) -> FsResult<()> {
     if *links > 0 {
         p.drop_orphan(*ino);
         p.drop_marks(*ino);
-    } else if !p.is_nameless(*ino) {
+    } else if !p.is_orphaned(*ino) {
         p.t.orphans.put(ino, &Orphan { since: cx.now, maker: None });
     }
     Ok(())

@@ -2,18 +2,18 @@
 //! (`docs/design/metadata.md`).
 //!
 //! - [`Partition::fsck_alone`](crate::Partition::fsck_alone): what no other partition has a part in.
-//! - [`VolumeCheck`]: names, link counts and parents across all partitions, while clients work. It says what to ask the
-//!   partitions, [`Partition::check`](crate::Partition::check) answers, and neither keeps much in memory.
-//! - [`Partition::fsck`](crate::Partition::fsck) and [`fsck_volume`]: the same at rest and in memory, for tests and
+//! - [`VolumeCheck`]: names, link counts and parents across all partitions, while clients work. It produces queries for
+//!   the partitions, [`Partition::check`](crate::Partition::check) replies, and neither keeps much in memory.
+//! - [`Partition::fsck`](crate::Partition::fsck) and [`fsck_volume`]: both checks at rest and in memory, for tests and
 //!   simulations.
 
 mod alone;
-mod answers;
 mod climb;
 mod closer;
 mod contradiction;
 mod first;
 mod mend;
+mod replies;
 mod sessions;
 mod sums;
 mod volume;
@@ -22,7 +22,7 @@ mod whole;
 pub(crate) use mend::mend;
 
 pub use contradiction::Contradiction;
-pub use sessions::{StrangeSession, strange_sessions};
+pub use sessions::{UnknownSession, unknown_sessions};
 pub use volume::{CheckReport, CheckStep, VolumeCheck};
 pub use whole::{FsckReport, fsck_volume};
 

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fmt};
 
 /// A session whose changes a partition takes, and whose end would not reach it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StrangeSession {
+pub struct UnknownSession {
     pub partition: PartitionId,
     pub session: SessionId,
     /// The session lives: the masters have to note that it is attached. None = they do not know it, or end it. It has
@@ -14,14 +14,14 @@ pub struct StrangeSession {
     pub token: Option<Token>,
 }
 
-impl StrangeSession {
+impl UnknownSession {
     /// What corrects it, in words.
     pub fn remedy(&self) -> &'static str {
         if self.token.is_some() { "note the attachment" } else { "end it there" }
     }
 }
 
-impl fmt::Display for StrangeSession {
+impl fmt::Display for UnknownSession {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let why = if self.token.is_some() { "have not noted that" } else { "do not know that session" };
         write!(f, "partition {} takes changes of session {}, and the masters {why}", self.partition, self.session)
@@ -30,13 +30,13 @@ impl fmt::Display for StrangeSession {
 
 /// Compares the sessions that partitions have as attached with those that the masters know. The partitions must have
 /// been asked first. A session that ends meanwhile looks strange until they are asked again.
-pub fn strange_sessions(attached: &[(PartitionId, SessionId)], known: &[SessionStatus]) -> Vec<StrangeSession> {
+pub fn unknown_sessions(attached: &[(PartitionId, SessionId)], known: &[SessionStatus]) -> Vec<UnknownSession> {
     let known: BTreeMap<SessionId, &SessionStatus> = known.iter().map(|s| (s.session, s)).collect();
     let judge = |(partition, session): &(PartitionId, SessionId)| {
         let status = known.get(session);
         let noted = status.is_some_and(|s| s.attached.contains(partition));
         let token = status.filter(|s| !s.ending).map(|s| s.token);
-        (!noted).then_some(StrangeSession { partition: *partition, session: *session, token })
+        (!noted).then_some(UnknownSession { partition: *partition, session: *session, token })
     };
     attached.iter().filter_map(judge).collect()
 }
@@ -58,10 +58,11 @@ mod tests {
             silent_ms: 0,
             attached: attached.to_vec(),
             ending,
+            access: None,
         };
         let known = [status(1, &[one, two], false), status(2, &[one], false), status(3, &[one], true)];
         let attached: Vec<_> = (1..5).flat_map(|n| [(one, SessionId(n)), (two, SessionId(n))]).collect();
-        let found: Vec<_> = strange_sessions(&attached, &known)
+        let found: Vec<_> = unknown_sessions(&attached, &known)
             .iter()
             .map(|s| (s.session.0, s.partition.0, s.token.is_some()))
             .collect();

@@ -8,7 +8,7 @@ use crate::{
 use fusefs_types::{
     FileKind::{self, Directory, Regular, Symlink},
     FsError, FsResult, Hlc, Ino, KeyRange, Name, PartitionId, VolumeId,
-    check::{CheckAnswer, CheckQuestion, Mend, NamePlace},
+    check::{CheckQuery, CheckReply, Mend, NamePlace},
     cluster::{PartitionInfo, VolumeMap},
     command::{Body, Command},
     limits,
@@ -23,7 +23,7 @@ struct MadeUp {
     index: u64,
     /// The masters do not know the ranges of this partition.
     unmapped: Option<PartitionId>,
-    /// Records that a partition looks at for one answer.
+    /// Records that a partition looks at for one reply.
     looks: u64,
     /// Injected bug: the check always gets this map.
     old_map: Option<VolumeMap>,
@@ -94,17 +94,17 @@ impl MadeUp {
         };
         VolumeMap { volume: VolumeId(1), generation: 1, partitions: self.parts.iter().map(info).collect() }
     }
-    /// Checks the volume, with room for so many inodes at a time. `between` happens before each question.
+    /// Checks the volume, with room for so many inodes at a time. `between` runs before each query.
     fn check(&mut self, room: usize, between: impl Fn(&mut MadeUp)) -> CheckReport {
         let mut check = VolumeCheck::with_room(room);
         for _ in 0..10_000 {
             match check.step() {
                 CheckStep::Map => check.take_map(&self.old_map.clone().unwrap_or_else(|| self.map())),
                 CheckStep::Pause => {}
-                CheckStep::Ask(partition, question) => {
+                CheckStep::Ask(partition, query) => {
                     between(self);
                     let p = self.parts.iter().find(|p| p.id() == partition).unwrap();
-                    check.take(p.check_within(&question, self.looks)).unwrap();
+                    check.take(p.check_within(&query, self.looks)).unwrap();
                 }
                 CheckStep::Done => return check.report(),
             }
@@ -278,19 +278,6 @@ fn what_comes_back_is_for_its_owner_alone() {
     }
 }
 
-/// Replicas of an earlier version execute the same log: they must come to the same records.
-#[test]
-fn below_level_3_a_link_count_that_is_right_counts_as_corrected() {
-    for (level, changes) in [(2, false), (3, true)] {
-        let mut v = MadeUp::new();
-        v.part(11).meta.level = level;
-        let before = v.part(11).inode(Ino(11)).unwrap();
-        let (ino, change, links, parent) = (Ino(11), before.change, before.nlink, before.parent);
-        v.mend(&Mend::SetLinks { ino, change, links, parent, private: false }).unwrap();
-        assert_eq!(v.part(11).inode(ino).unwrap().change != change, changes, "level {level}");
-    }
-}
-
 /// Two repairs have found the same file without a name, and a user removes it as soon as it is back.
 /// Checks: PROTOCOL 72.
 #[test]
@@ -385,7 +372,7 @@ fn a_lowered_link_count_meets_no_late_name() {
     }
 }
 
-/// An inode that changes between any two questions may have gained and lost names meanwhile.
+/// An inode that changes between any two queries may have gained and lost names meanwhile.
 /// Checks: PROTOCOL 72.
 #[test]
 fn nothing_is_said_about_an_inode_that_changes_all_the_time() {
@@ -452,7 +439,7 @@ fn new_and_deleted_files_are_no_damage() {
     assert_eq!(report, CheckReport::default());
 }
 
-/// The root has more entries than one answer counts, and gets another subdirectory before each question.
+/// The root has more entries than one reply counts, and gets another subdirectory before each query.
 #[test]
 fn a_large_directory_that_changes_while_it_is_counted_is_no_damage() {
     let mut v = MadeUp::new();
@@ -483,9 +470,9 @@ fn answers_come_in_pages() {
         let key = p.free_cookie(Ino::ROOT, &name).unwrap();
         p.add_name(key, &name, ino, Regular);
     }
-    let CheckAnswer::Inodes(page) = p.check(&CheckQuestion::Inodes(Ino(0).into(), Vec::new())) else { panic!() };
+    let CheckReply::Inodes(page) = p.check(&CheckQuery::Inodes(Ino(0).into(), Vec::new())) else { panic!() };
     assert_eq!((page.rows.len(), page.looked), (limits::CHECK_ROWS_MAX, files + limits::CHECK_ROWS_MAX as u64));
-    let CheckAnswer::Names(page) = p.check(&CheckQuestion::Names(NamePlace::default(), Vec::new())) else { panic!() };
+    let CheckReply::Names(page) = p.check(&CheckQuery::Names(NamePlace::default(), Vec::new())) else { panic!() };
     assert_eq!((page.rows.len(), page.next.is_some()), (limits::CHECK_ROWS_MAX, true));
     assert_eq!(v.check(usize::MAX, |_| {}), CheckReport::default());
 }

@@ -1,5 +1,5 @@
-//! Compares the partitions of a volume while clients work: which question comes next, and what follows from the answers
-//! (`docs/design/metadata.md`).
+//! Compares the partitions of a volume while clients work. It decides which query comes next, and what follows from the
+//! replies (`docs/design/metadata.md`).
 //!
 //! The first look adds up links and names of many inodes at a time ([`FirstLook`]). It also follows directories
 //! upwards that could be inside each other ([`Climb`]). What does not fit may have changed while it was read. So it is
@@ -13,7 +13,7 @@ use super::{
 };
 use fusefs_types::{
     FsError, FsResult, Ino, KeyRange, PartitionId, RangeKey,
-    check::{CheckAnswer, CheckPage, CheckQuestion, CheckedInode, CheckedName, InodePlace, NamePlace},
+    check::{CheckPage, CheckQuery, CheckReply, CheckedInode, CheckedName, InodePlace, NamePlace},
     cluster::VolumeMap,
     limits,
 };
@@ -31,8 +31,8 @@ const PAUSES_MAX: u32 = 1000;
 pub enum CheckStep {
     /// Ask the masters for the volume's map, and pass it to [`VolumeCheck::take_map`].
     Map,
-    /// Ask the partition's leader, and pass the answer to [`VolumeCheck::take`].
-    Ask(PartitionId, CheckQuestion),
+    /// Query the partition's leader, and pass the reply to [`VolumeCheck::take`].
+    Ask(PartitionId, CheckQuery),
     /// Wait a moment: transactions are under way.
     Pause,
     /// Nothing: [`VolumeCheck::report`] has the result.
@@ -103,7 +103,7 @@ pub struct VolumeCheck {
     resume: Option<(usize, InodePlace)>,
     climb: Climb,
     /// Directories that seem to be inside each other.
-    circles: BTreeSet<Ino>,
+    cycles: BTreeSet<Ino>,
     suspects: Suspects,
     closer: Option<CloserLook>,
     /// Closer looks that the suspects have had after this one, and those that need another.
@@ -140,7 +140,7 @@ impl VolumeCheck {
             first: FirstLook::new(Ino(0), inodes_max),
             resume: None,
             climb: Climb::default(),
-            circles: BTreeSet::new(),
+            cycles: BTreeSet::new(),
             suspects: Suspects::default(),
             closer: None,
             looks: 1,
@@ -156,7 +156,7 @@ impl VolumeCheck {
             return CheckStep::Pause;
         }
         loop {
-            match self.question() {
+            match self.query() {
                 Some(step) => return step,
                 None => self.go_on(),
             }
@@ -177,42 +177,42 @@ impl VolumeCheck {
         self.report
     }
 
-    /// The next question of this stage; None = the stage is over.
-    fn question(&self) -> Option<CheckStep> {
-        let question = match self.stage {
+    /// The next query of this stage; None = the stage is over.
+    fn query(&self) -> Option<CheckStep> {
+        let query = match self.stage {
             CheckStage::Map | CheckStage::Confirm => return Some(CheckStep::Map),
             CheckStage::Done => return Some(CheckStep::Done),
-            CheckStage::Free | CheckStage::Ends => CheckQuestion::Marks,
+            CheckStage::Free | CheckStage::Ends => CheckQuery::Marks,
             CheckStage::Names => {
                 let only = self.closer.as_ref().map_or_else(Vec::new, CloserLook::inodes);
-                CheckQuestion::Names(self.place, only)
+                CheckQuery::Names(self.place, only)
             }
             CheckStage::Inodes => {
                 let (range, partition) = self.ranges.get(self.at)?;
-                let question = CheckQuestion::Inodes(self.from.max(range.start.ino.into()), Vec::new());
-                return Some(CheckStep::Ask(*partition, question));
+                let query = CheckQuery::Inodes(self.from.max(range.start.ino.into()), Vec::new());
+                return Some(CheckStep::Ask(*partition, query));
             }
             CheckStage::Climb | CheckStage::Before | CheckStage::After => {
                 let (partition, owned) = self.wanted.get(self.at)?;
                 let mut only = [owned.as_slice(), self.anywhere.as_slice()].concat();
                 only.sort_unstable();
-                return Some(CheckStep::Ask(*partition, CheckQuestion::Inodes(self.from, only)));
+                return Some(CheckStep::Ask(*partition, CheckQuery::Inodes(self.from, only)));
             }
         };
-        Some(CheckStep::Ask(*self.partitions.get(self.at)?, question))
+        Some(CheckStep::Ask(*self.partitions.get(self.at)?, query))
     }
-    /// Takes the answer to the last question. Invalid: it answers another one. TimedOut: transactions do not end.
-    pub fn take(&mut self, answer: CheckAnswer) -> FsResult<()> {
-        self.looked += answer.looked();
-        match (self.stage, answer) {
-            (CheckStage::Free, CheckAnswer::Marks(marks)) => {
+    /// Takes the reply to the last query. Invalid: it replies to another one. TimedOut: transactions do not end.
+    pub fn take(&mut self, reply: CheckReply) -> FsResult<()> {
+        self.looked += reply.looked();
+        match (self.stage, reply) {
+            (CheckStage::Free, CheckReply::Marks(marks)) => {
                 self.first.free(&marks.free);
                 if self.owner(Ino::ROOT).as_ref() == self.partitions.get(self.at) {
                     self.report.mended = marks.mended;
                 }
                 self.at += 1;
             }
-            (CheckStage::Ends, CheckAnswer::Marks(marks)) => {
+            (CheckStage::Ends, CheckReply::Marks(marks)) => {
                 if marks.ended >= *self.end.get_or_insert(marks.next) {
                     (self.at, self.end, self.pauses) = (self.at + 1, None, 0);
                 } else if self.pauses < PAUSES_MAX {
@@ -221,15 +221,15 @@ impl VolumeCheck {
                     return Err(FsError::TimedOut);
                 }
             }
-            (CheckStage::Inodes, CheckAnswer::Inodes(page)) => self.take_inodes(&page),
-            (CheckStage::Climb | CheckStage::Before | CheckStage::After, CheckAnswer::Inodes(page)) => {
+            (CheckStage::Inodes, CheckReply::Inodes(page)) => self.take_inodes(&page),
+            (CheckStage::Climb | CheckStage::Before | CheckStage::After, CheckReply::Inodes(page)) => {
                 self.known.extend(page.rows.into_iter().map(|i| (i.ino, i)));
                 match page.next {
                     Some(next) => self.from = next,
                     None => (self.at, self.from) = (self.at + 1, InodePlace::default()),
                 }
             }
-            (CheckStage::Names, CheckAnswer::Names(page)) => self.take_names(page),
+            (CheckStage::Names, CheckReply::Names(page)) => self.take_names(page),
             _ => return Err(FsError::Invalid),
         }
         Ok(())
@@ -317,8 +317,8 @@ impl VolumeCheck {
             }
             CheckStage::Inodes => self.climb_on(),
             CheckStage::Climb => {
-                let room = limits::CHECK_ROWS_MAX.saturating_sub(self.circles.len());
-                self.circles.extend(self.climb.step(&self.known).into_iter().take(room));
+                let room = limits::CHECK_ROWS_MAX.saturating_sub(self.cycles.len());
+                self.cycles.extend(self.climb.step(&self.known).into_iter().take(room));
                 self.climb_on();
             }
             CheckStage::Ends => self.enter(CheckStage::Names),
@@ -360,9 +360,9 @@ impl VolumeCheck {
             self.report.unchecked += before.left_out;
             (self.looks, self.pause) = (self.looks + 1, true);
         }
-        let circle = !self.circles.is_empty();
-        let inodes: BTreeMap<Ino, bool> = if circle {
-            std::mem::take(&mut self.circles).into_iter().map(|ino| (ino, true)).collect()
+        let cycle = !self.cycles.is_empty();
+        let inodes: BTreeMap<Ino, bool> = if cycle {
+            std::mem::take(&mut self.cycles).into_iter().map(|ino| (ino, true)).collect()
         } else {
             self.suspects.take(limits::CHECK_ROWS_MAX)
         };
@@ -371,18 +371,18 @@ impl VolumeCheck {
             self.report.unchecked += self.suspects.left_out + again + self.climb.too_long;
             self.enter(CheckStage::Done);
         } else {
-            self.closer = Some(CloserLook::new(inodes, circle));
+            self.closer = Some(CloserLook::new(inodes, cycle));
             self.enter(CheckStage::Map);
         }
     }
     fn end_before(&mut self) {
         let Some(closer) = &mut self.closer else { return self.enter(CheckStage::Done) };
         closer.before(std::mem::take(&mut self.known));
-        let (inodes, circle) = (closer.inodes(), closer.circle);
+        let (inodes, cycle) = (closer.inodes(), closer.cycle);
         if inodes.is_empty() {
             self.closer = None;
             self.look_closer();
-        } else if circle {
+        } else if cycle {
             self.ask_for(CheckStage::After, &inodes);
         } else {
             self.enter(CheckStage::Ends);
@@ -392,7 +392,7 @@ impl VolumeCheck {
     fn look_again(&mut self) {
         if let Some(closer) = &self.closer {
             self.closer =
-                Some(CloserLook::new(closer.inodes().into_iter().map(|ino| (ino, true)).collect(), closer.circle));
+                Some(CloserLook::new(closer.inodes().into_iter().map(|ino| (ino, true)).collect(), closer.cycle));
         }
         self.enter(CheckStage::Map);
     }
@@ -403,7 +403,7 @@ impl VolumeCheck {
             let room = FOUND_MAX.saturating_sub(self.report.found.len());
             self.report.more += verdict.found.len().saturating_sub(room) as u64;
             self.report.found.extend(verdict.found.into_iter().take(room));
-            if closer.circle {
+            if closer.cycle {
                 self.report.unchecked += verdict.again.len() as u64;
             } else {
                 verdict.again.into_iter().for_each(|ino| self.again.add(ino, true));

@@ -63,7 +63,7 @@ impl Partition {
         for (ino, inode) in self.t.inodes.iter() {
             let say = |what: String| format!("inode {ino}: {what}");
             let problems = &mut report.problems;
-            if (inode.nlink == 0) != self.is_nameless(ino) {
+            if (inode.nlink == 0) != self.is_orphaned(ino) {
                 problems.push(say(format!("nlink {} and orphan row disagree", inode.nlink)));
             }
             let (found, parent) = names.of.get(&ino).copied().unwrap_or((0, Ino(0)));

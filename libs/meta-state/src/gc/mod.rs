@@ -17,7 +17,7 @@ pub fn apply(p: &mut Partition, cx: &mut Cx, internal: &Internal) -> FsResult<In
     match internal {
         Internal::FreeUnheld { inos, term } => orphans::free_unheld(p, cx, inos, *term),
         Internal::Rest { sessions } => sessions.iter().for_each(|rest| orphans::rest(p, cx, rest)),
-        Internal::Pin { session, held, released } => orphans::logged::answer(p, *session, held, released)?,
+        Internal::Pin { session, held, released } => orphans::logged::reply(p, *session, held, released)?,
         Internal::FreeOrphans { inos } => orphans::logged::free(p, cx, inos),
         Internal::ClearCovers { inos } => {
             for ino in inos {
@@ -49,7 +49,7 @@ fn forget(p: &mut Partition, id: &ObjectId) {
 }
 
 impl Partition {
-    /// What a leader must do about covers and dead objects. [`crate::Holders`] judges orphans.
+    /// What a leader must do about covers and dead objects. [`crate::OpenFileTable`] judges orphans.
     pub fn gc_work(&self) -> Vec<Work> {
         let mut out = Vec::new();
         let covered = self.covered_files(orphans::ORPHAN_BATCH);

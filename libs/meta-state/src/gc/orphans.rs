@@ -1,7 +1,7 @@
 //! Orphans: which sessions may hold them, and when they are freed (`docs/design/metadata.md`).
 //!
-//! Which files are open, the leader keeps in memory ([`crate::Holders`]). The log has what outlives the leader: the
-//! orphans, and what is held by sessions at rest, which have opened nothing for a while.
+//! Which files are open, the leader keeps in memory ([`crate::OpenFileTable`]). The log has what outlives the leader:
+//! the orphans, and what is held by sessions at rest, which have opened nothing for a while.
 
 use crate::{
     Cx, Partition, locks,
@@ -15,7 +15,7 @@ pub const ORPHAN_BATCH: usize = 256;
 
 /// An orphan as the leader judges it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Nameless {
+pub struct OrphanState {
     /// Inode.
     pub ino: Ino,
     /// When it was made.
@@ -42,7 +42,7 @@ pub(super) fn free_unheld(p: &mut Partition, cx: &mut Cx, inos: &[Ino], term: u6
         return; // another leader may have let sessions open them since
     }
     for ino in inos {
-        let is_over = p.t.orphans.contains(ino) || (p.faults.free_kept && p.is_nameless(*ino));
+        let is_over = p.t.orphans.contains(ino) || (p.faults.free_kept && p.is_orphaned(*ino));
         if cx.cuts > 0 && is_over && locks::link_free(p, *ino).is_ok() {
             free(p, cx, *ino);
         }
@@ -62,8 +62,8 @@ fn free(p: &mut Partition, cx: &mut Cx, ino: Ino) {
     cx.cuts = cx.cuts.saturating_sub(1 + p.drop_orphan(ino));
 }
 
-/// Notes what a session holds while it rests, or that it rests no longer. A word that is not newer than the last one is
-/// void. So is the word of another term's leader that a session rests, because the session may have opened files since.
+/// Notes what a session holds while it rests, or that it rests no longer. A report is void unless it is newer than the
+/// last one. So is a report from another term's leader that a session rests: the session may have opened files since.
 pub(super) fn rest(p: &mut Partition, cx: &Cx, rest: &Rest) {
     let before = p.t.resting.get(&rest.session).map_or(0, |r| r.number);
     let mine = rest.held.is_none() || rest.number >> 32 == cx.at.term & u64::from(u32::MAX);
@@ -87,7 +87,7 @@ impl Partition {
     }
     /// Orphans from `from` on, and where to go on. Looks at `looks` at most, and leaves out those whose links a
     /// transaction changes, and directories that a revoked delegate may have put something into.
-    pub fn nameless(&self, from: Ino, looks: usize) -> (Vec<Nameless>, Option<Ino>) {
+    pub fn list_orphans(&self, from: Ino, looks: usize) -> (Vec<OrphanState>, Option<Ino>) {
         let (mut found, restorable) = (Vec::new(), std::cell::LazyCell::new(|| self.restorable_until()));
         for (looked, (ino, orphan)) in self.t.orphans.range(&from).enumerate() {
             if looked >= looks {
@@ -97,7 +97,7 @@ impl Partition {
             let born = Hlc(inode.as_ref().map_or(0, |inode| inode.btime.0.try_into().unwrap_or(0)));
             let may_return = inode.is_some_and(|inode| inode.is_dir() && born < *restorable);
             if locks::link_free(self, ino).is_ok() && !may_return {
-                found.push(Nameless { ino, born, since: orphan.since, maker: orphan.maker });
+                found.push(OrphanState { ino, born, since: orphan.since, maker: orphan.maker });
             }
         }
         (found, None)
@@ -109,8 +109,8 @@ impl Partition {
         let held = |id| self.t.resting.get(&id).and_then(|r| Some((r.held?, r.order)));
         live.map(|(session, s)| Earlier { session, since: s.since, held: held(session) }).collect()
     }
-    /// Removes the orphan's row and the logged answers about it, because the inode has a name again or is gone. Returns
-    /// the number of answers.
+    /// Removes the orphan's row and the logged replies about it, because the inode has a name again or is gone. Returns
+    /// the number of replies.
     pub(crate) fn drop_orphan(&mut self, ino: Ino) -> usize {
         self.t.orphans.remove(&ino);
         let from = PinKey { ino, session: SessionId(0) };
@@ -121,12 +121,12 @@ impl Partition {
         pins.len()
     }
     /// Whether the inode is an orphan, or has no name but in the trash.
-    pub fn is_nameless(&self, ino: Ino) -> bool {
+    pub fn is_orphaned(&self, ino: Ino) -> bool {
         let kept = || self.is_kept(ino) && self.t.inodes.get(&ino).is_some_and(|inode| inode.nlink == 0);
         self.t.orphans.contains(&ino) || kept()
     }
-    /// Number of answers about orphans in the log: from makers of files without a name, and those that earlier versions
-    /// logged.
+    /// Number of replies about orphans in the log: those from creators of unnamed files, and those that earlier
+    /// versions logged.
     pub fn pins(&self) -> u64 {
         self.t.pins.len()
     }
@@ -146,12 +146,12 @@ impl Partition {
     }
 }
 
-/// Rules for logs of earlier versions, in which sessions answered which orphans they hold.
+/// Rules for logs of earlier versions, in which sessions reported which orphans they hold.
 pub(super) mod logged {
     use super::*;
 
-    /// Notes a session's answer; `released` is final. Answers of ended sessions and about other inodes are dropped.
-    pub fn answer(p: &mut Partition, id: SessionId, held: &[Ino], released: &[Ino]) -> FsResult<()> {
+    /// Notes a session's reply; `released` is final. Replies of ended sessions and about other inodes are dropped.
+    pub fn reply(p: &mut Partition, id: SessionId, held: &[Ino], released: &[Ino]) -> FsResult<()> {
         match session::live(p, id) {
             Err(FsError::Stale | FsError::NotAttached) => return Ok(()),
             other => other?,
@@ -159,8 +159,8 @@ pub(super) mod logged {
         for (inos, held) in [(held, true), (released, false)] {
             for ino in inos {
                 let key = PinKey { ino: *ino, session: id };
-                let final_answer = p.t.pins.get(&key).is_some_and(|pin| !pin.held);
-                if !final_answer && p.t.orphans.contains(ino) {
+                let final_reply = p.t.pins.get(&key).is_some_and(|pin| !pin.held);
+                if !final_reply && p.t.orphans.contains(ino) {
                     p.t.pins.put(&key, &Pin { held });
                 }
             }

@@ -7,13 +7,12 @@
 //! names the bytes that the leader has read; these never change. So the file, its times and its version stay.
 
 use crate::{
-    Cx, Partition,
+    Behaviour, Cx, Partition,
     ops::extents::continues,
     record::{ExtentKey, Object, StoredExtent},
 };
 use fusefs_types::{
-    Extent, FsError, FsResult, Hlc, Ino, ObjectId, SessionId, Source, ids::Incarnation, limits, ops::STAGING_LEVEL,
-    txn::PackedExtent,
+    Extent, FsError, FsResult, Hlc, Ino, ObjectId, SessionId, Source, ids::Incarnation, limits, txn::PackedExtent,
 };
 use std::collections::BTreeSet;
 
@@ -107,7 +106,7 @@ pub(super) fn finish(p: &mut Partition, cx: &mut Cx, id: ObjectId, extents: &[Pa
 /// Stores an extent that has moved into a pack. If it continues the one before it, both become one record. Not in a
 /// file with covers: the age of each record decides whether it is hidden.
 fn put_moved(p: &mut Partition, key: ExtentKey, moved: StoredExtent) {
-    let merges = p.level() >= STAGING_LEVEL && !p.t.covered.contains(&key.ino);
+    let merges = p.has(Behaviour::Staging) && !p.t.covered.contains(&key.ino);
     let before = key.offset.checked_sub(1).and_then(|offset| p.t.extents.floor(&ExtentKey { offset, ..key }));
     match before.filter(|(k, e)| merges && k.ino == key.ino && continues(&e.at(k.offset), &moved.at(key.offset))) {
         Some((first, before)) => {

@@ -5,8 +5,8 @@
 //! whatever leaders and sessions say about an orphan is about this one end of its life.
 
 use crate::{
-    Cx, Partition, locks,
-    record::{Aged, AgedKey, Charge, Inode, KeptInode, KeptInodes, Orphan, Owned, Removed, Trash},
+    Behaviour, Cx, Partition, locks,
+    record::{Aged, AgedKey, Charge, Inode, KeptInode, KeptInodes, Orphan, Owned, Removed, Trash, trash::SPARED},
 };
 use fusefs_types::{
     Attr, FsError, FsResult, Hlc, Ino, Name, limits,
@@ -18,10 +18,10 @@ const GIVEN_UP_MAX: usize = 256;
 /// A file that is younger when it loses a name was temporary, and is not kept. So is a directory in which nothing ever
 /// was: programs lock with them. What was moved into another new one can be old.
 const TEMPORARY_NS: u64 = 10_000_000_000;
-/// Names that are looked at for one answer, of which few may belong to the asking user. Commands wait meanwhile.
+/// Names that are examined for one reply, of which few may belong to the requesting user. Commands wait meanwhile.
 const LOOKS: usize = 4096;
 
-/// Sets how long names are kept. The masters' orders may come late: an older one must not empty the trash (TooOld).
+/// Sets how long names are kept. The masters' commands may come late: an older one must not empty the trash (TooOld).
 pub(super) fn set(p: &mut Partition, cx: &Cx, keep_ms: u64, generation: u64) -> FsResult<()> {
     let before = p.trash().unwrap_or_default();
     if generation < before.generation {
@@ -37,25 +37,42 @@ pub(super) fn age(p: &mut Partition, cx: &Cx, term: u64, ms: u64) {
     let clock_ms = before.clock_ms.saturating_add(ms.min(before.tick_ms_max()));
     let trash = Trash { clock_ms, ticked: cx.stamp, ..before };
     p.t.trash.put(&(), &trash);
-    give_up_oldest(p, cx, |_, oldest| trash.is_over(oldest.since_ms));
+    let expired: Vec<AgedKey> = p.expired_names(trash).take(GIVEN_UP_MAX).collect();
+    expired.into_iter().for_each(|key| purge(p, cx, key));
 }
 
-/// Makes room.
+/// Makes room, beginning with the oldest names. A directory frees no bytes, and users need it to find and restore
+/// what was in it, here or in another partition. So directories go last, and only if there are still too many names.
 pub(super) fn shrink(p: &mut Partition, cx: &Cx, names: u64, bytes: u64) {
-    give_up_oldest(p, cx, |p, _| p.keeps_more_than(names, bytes));
-}
-
-/// Gives up names, the oldest first, while `more` says so. One that a transaction is about to give back stays.
-fn give_up_oldest(p: &mut Partition, cx: &Cx, more: impl Fn(&Partition, &AgedKey) -> bool) {
     let oldest: Vec<AgedKey> = p.t.aged.iter().map(|(key, _)| key).take(GIVEN_UP_MAX).collect();
     for key in oldest {
-        if !more(p, &key) {
+        let is_spared = key.since_ms & SPARED != 0;
+        if !p.keeps_more_than(names, if is_spared { u64::MAX } else { bytes }) {
             return;
         }
-        if locks::link_free(p, key.id.ino).is_ok() {
-            p.give_up(cx, key.id);
+        let is_directory = || p.t.inodes.get(&key.id.ino).is_some_and(|inode| inode.is_dir());
+        if !is_spared && p.has(Behaviour::TrashSparesDirectories) && is_directory() {
+            spare(p, key);
+        } else {
+            purge(p, cx, key);
         }
     }
+}
+
+/// A name that a transaction is about to restore stays.
+fn purge(p: &mut Partition, cx: &Cx, key: AgedKey) {
+    if locks::link_free(p, key.id.ino).is_ok() {
+        p.give_up(cx, key.id);
+    }
+}
+
+/// Moves a name behind all that are not spared. It expires at the same time as before.
+fn spare(p: &mut Partition, key: AgedKey) {
+    let Some(removed) = p.t.removed.get(&key.id) else { return };
+    let since_ms = key.since_ms | SPARED;
+    p.t.aged.remove(&key);
+    p.t.aged.put(&AgedKey { since_ms, ..key }, &Aged);
+    p.t.removed.put(&key.id, &Removed { since_ms, ..removed });
 }
 
 /// What an inode takes: in the trash, or else in its tree and of its owners.
@@ -64,6 +81,13 @@ type Taken = (Option<KeptInode>, Option<Charge>, Option<Owned>);
 impl Partition {
     fn trash(&self) -> Option<Trash> {
         if self.t.trash.is_empty() { None } else { self.t.trash.get(&()) }
+    }
+    /// Names that have been kept for long enough, with the spared directories last.
+    fn expired_names(&self, trash: Trash) -> impl Iterator<Item = AgedKey> {
+        [0, SPARED].into_iter().flat_map(move |since_ms| {
+            let keys = self.t.aged.range(&AgedKey { since_ms, id: RemovedId::default() }).map(|(key, _)| key);
+            keys.take_while(move |key| key.since_ms & SPARED == since_ms && trash.is_over(key.since_ms))
+        })
     }
     /// Whether the trash takes what is removed.
     pub(crate) fn has_trash(&self) -> bool {
@@ -100,7 +124,7 @@ impl Partition {
             return None;
         }
         let (_, first) = self.removed_of(ino).next()?;
-        Some(KeptInode { bytes: inode.allocated, given_up: first.given_up })
+        Some(KeptInode { bytes: inode.charged_bytes(), given_up: first.given_up })
     }
     /// Counts all such inodes.
     pub(crate) fn count_kept(&self) -> KeptInodes {
@@ -177,7 +201,7 @@ impl Partition {
         });
     }
     /// Whether this user may have a removed name back, or give it up. Errors: NotFound, NotPermitted, TooManyLinks.
-    pub(crate) fn can_recall(&self, id: RemovedId, uid: u32) -> FsResult<Inode> {
+    pub(crate) fn can_untrash(&self, id: RemovedId, uid: u32) -> FsResult<Inode> {
         let inode = self.inode(id.ino)?;
         let kept = self.t.removed.get(&id).is_some_and(|removed| !removed.given_up);
         if (!kept || self.t.orphans.contains(&id.ino)) && !self.is_stranded(id, &inode) {
@@ -191,8 +215,8 @@ impl Partition {
         }
         if !inode.is_dir() && inode.nlink >= limits::LINK_MAX { Err(FsError::TooManyLinks) } else { Ok(inode) }
     }
-    /// The inode has a name again, in `parent`. [`Partition::can_recall`] has allowed it.
-    pub(crate) fn recall(&mut self, cx: &Cx, id: RemovedId, parent: Ino) -> FsResult<Attr> {
+    /// The inode has a name again, in `parent`. [`Partition::can_untrash`] has allowed it.
+    pub(crate) fn untrash(&mut self, cx: &Cx, id: RemovedId, parent: Ino) -> FsResult<Attr> {
         let mut inode = self.inode(id.ino)?;
         if self.is_stranded(id, &inode) {
             let names: Vec<RemovedId> = self.removed_of(id.ino).map(|(name, _)| name).collect();
@@ -235,11 +259,11 @@ impl Partition {
     /// When the leader has to say next how much time has passed, in ms after it last did; None = nothing grows older.
     pub fn trash_tick_ms(&self) -> Option<u64> {
         let trash = self.trash()?;
-        match self.t.aged.iter().next() {
-            Some((oldest, _)) if trash.is_over(oldest.since_ms) => Some(0),
-            None if trash.keep_ms == 0 || trash.ticked == self.meta.last => None,
-            _ => Some(trash.tick_ms()),
+        if self.expired_names(trash).next().is_some() {
+            return Some(0);
         }
+        let is_idle = self.t.aged.is_empty() && (trash.keep_ms == 0 || trash.ticked == self.meta.last);
+        (!is_idle).then(|| trash.tick_ms())
     }
     /// Whether the trash keeps more names than this, or more bytes.
     pub fn keeps_more_than(&self, names: u64, bytes: u64) -> bool {

@@ -2,10 +2,10 @@
 //! several clients never overlap.
 //!
 //! - Errors as commit; pieces beyond `len` are Invalid, an end above `FILE_SIZE_MAX` is FileTooBig.
-//! - NotPermitted for an immutable file, unless the application had its answer before: its bytes are never refused.
-//! - Size grows by `len`; mtime, ctime, version = the command's stamp. If the application had its answer before, the
-//!   times are those of a commit, which may clear set-uid and set-gid; and nothing is appended when the file was
-//!   truncated to nothing since. All that from feature level 5 on: before, replicas may not know it.
+//! - NotPermitted for an immutable file, unless the write was already acknowledged: such bytes are never refused.
+//! - Size grows by `len`; mtime, ctime, version = the command's stamp. If the write was already acknowledged, the times
+//!   are those of a commit, which may clear set-uid and set-gid; and nothing is appended when the file was truncated to
+//!   nothing since. All that applies from feature level 5 on: before, replicas may not know it.
 //! - The file loses its capabilities, as with every write. The partition removes them, because the kernel does not
 //!   where it bypasses its page cache.
 
@@ -14,18 +14,15 @@ use super::{
     setattr::{clip_to, kill_priv},
     xattr,
 };
-use crate::{Cx, Partition};
+use crate::{Behaviour, Cx, Partition};
 use fusefs_types::{
     Extent, FsError, FsResult, Source, limits,
     ops::{Append, Piece, WriteReply},
 };
 
-/// Feature level from which on appends that were answered before are told from others.
-const ANSWERED_LEVEL: u32 = 5;
-
 pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &Append) -> FsResult<WriteReply> {
     let mut inode = check_file(p, x.ino)?;
-    if !x.answered {
+    if !x.acknowledged {
         inode.may_grow()?;
     }
     let base = inode.size;
@@ -41,8 +38,8 @@ pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &Append) -> FsResult<Writ
             return Err(FsError::Invalid);
         }
     }
-    let (answered, stamp) = (x.answered && p.level() >= ANSWERED_LEVEL, cx.stamp_after(inode.change));
-    if answered && clip_to(&inode, x.trunc_seq) == 0 {
+    let (acknowledged, stamp) = (x.acknowledged && p.has(Behaviour::AppendTimes), cx.stamp_after(inode.change));
+    if acknowledged && clip_to(&inode, x.trunc_seq) == 0 {
         for piece in &x.pieces {
             if let Piece::Extent(Extent { source: Source::Object { id, home, .. }, .. }) = piece {
                 p.note_object(cx, *id, *home); // nothing names it, so it is deleted
@@ -55,7 +52,7 @@ pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &Append) -> FsResult<Writ
     }
     xattr::drop_capability(p, x.ino, &mut inode);
     inode.size = end;
-    if answered {
+    if acknowledged {
         inode.change = stamp;
         written_at(&mut inode, stamp, x.mtime);
         if x.kill_priv {

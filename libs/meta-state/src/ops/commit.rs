@@ -9,16 +9,16 @@
 //! - The size grows to the end of the pieces and to `grow_to`, never shrinks; holes do not grow it.
 //! - mtime: the client's, but not above the command's stamp; None leaves it (explicit utimens, PROTOCOL 37). ctime:
 //!   that of the write, too, but never backwards (an explicit utimens came later and has set it). Version: always.
-//! - Attributes that the application has set behind the bytes come behind all that. It was answered before, so flags
+//! - Attributes that the application has set after the bytes are applied last. They were already acknowledged, so flags
 //!   that forbid them by now do not count. Mode, owner and group that another client has set later stay, and so does
 //!   the mtime of what it has written later. ctime: when they were set, but never backwards. From feature level 6 on.
 //! - No quota check: the client took the space when it acknowledged the write (PROTOCOL 35).
 
 use super::setattr::{clip_to, kill_priv};
-use crate::{BlobPart, BlobPut, Cx, Partition, record::Inode};
+use crate::{Behaviour, BlobPart, BlobPut, Cx, Partition, record::Inode};
 use fusefs_types::{
     Attr, Extent, FileKind, FsError, FsResult, Hlc, Ino, Source, Time, limits,
-    ops::{Commit, CommitFile, Piece, STAGING_LEVEL, SetOnCommit, WriteReply},
+    ops::{Commit, CommitFile, Piece, SetOnCommit, WriteReply},
 };
 
 pub(super) fn apply(p: &mut Partition, cx: &mut Cx, x: &Commit) -> FsResult<WriteReply> {
@@ -77,11 +77,11 @@ pub(super) fn check_pieces<'a>(
         return Err(FsError::Invalid);
     }
     let most =
-        if p.level() >= STAGING_LEVEL { limits::STAGED_COMMIT_BYTES_MAX } else { limits::INLINE_COMMIT_BYTES_MAX };
+        if p.has(Behaviour::Staging) { limits::STAGED_COMMIT_BYTES_MAX } else { limits::INLINE_COMMIT_BYTES_MAX };
     if inline > most {
         return Err(FsError::TooBig);
     }
-    // What a client has answered already is not refused for want of room.
+    // A write-behind operation is not refused for lack of room.
     if inline > 0 && p.acting == 0 && p.meta.inline_bytes + inline as u64 > limits::INLINE_BUDGET_BYTES {
         return Err(FsError::UseObject);
     }
@@ -122,7 +122,7 @@ fn set_behind(inode: &mut Inode, now: Hlc, set: &SetOnCommit, mtime: Time) {
     inode.ctime = inode.ctime.max(set.told.min(Time::from(now)));
 }
 
-/// Times of a file whose application was answered before the command `now`. None: they were set since.
+/// Times of a file whose write was acknowledged before the command `now`. None: they were set since.
 pub(super) fn written_at(inode: &mut Inode, now: Hlc, mtime: Option<Time>) {
     if let Some(mtime) = mtime {
         inode.mtime = mtime.min(Time::from(now));

@@ -140,7 +140,7 @@ pub(super) fn unnamed(p: &mut Partition, cx: &mut Cx, x: &Tmpfile) -> FsResult<W
     let ino = p.new_inode(&inode)?;
     acl::store_inherited(p, &default, ino, &inode);
     p.t.orphans.put(&ino, &Orphan { since: cx.now, maker: Some(session) });
-    // While this answer is here, link may give the inode its first name (`may_be_named`).
+    // While this pin is here, link may give the inode its first name (`may_be_named`).
     p.t.pins.put(&PinKey { ino, session }, &Pin { held: true });
     Ok(WriteReply::Created { attr: inode.attr(ino), existed: false, parent: parent.attr(x.parent) })
 }

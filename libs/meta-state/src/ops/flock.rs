@@ -9,8 +9,9 @@
 //!   owners that both convert would wait for each other for ever. A conversion that does not wait keeps the old lock.
 //! - Orphans can be locked, too; locks go with the inode and with the session. A lock does not change the inode.
 //! - Errors: NotFound; Invalid: `start > end`, an end above LOCK_END, a flock of a part; NoLocks: the inode's table is
-//!   full.
+//!   full, or the caller would wait for another session's [shared memory](super::shared_memory), which may take days.
 
+use super::shared_memory;
 use crate::{
     Cx, Partition,
     codec::Put,
@@ -18,12 +19,14 @@ use crate::{
 };
 use fusefs_types::{
     FsError, FsResult, Ino, SessionId, limits,
-    lock::{HeldLock, LOCK_END, LockOp, LockOwner, LockSpace, SetLock},
-    ops::WriteReply,
+    lock::{HeldLock, LOCK_END, LockOp, LockOwner, LockSpace, MemoryUse, SetLock},
+    ops::{SHARED_MEMORY_LEVEL, WriteReply},
 };
 
 /// First and last byte.
 type Span = (u64, u64);
+
+const SPACES: [LockSpace; 2] = [LockSpace::Posix, LockSpace::Flock];
 
 fn check(owner: LockOwner, start: u64, end: u64) -> FsResult<()> {
     let whole = owner.space == LockSpace::Posix || (start, end) == (0, LOCK_END);
@@ -36,6 +39,19 @@ impl Partition {
         let mut prefix = Vec::with_capacity(9);
         prefix.key64(ino.0).u8(space as u8);
         self.t.flocks.prefix(prefix)
+    }
+    /// All locks on an inode.
+    pub(super) fn inode_locks(&self, ino: Ino) -> impl Iterator<Item = HeldLock> {
+        SPACES.into_iter().flat_map(move |space| self.locks_on(ino, space)).map(|(k, l)| k.held(&l))
+    }
+    /// Locks of one session on an inode.
+    pub(super) fn session_locks(&self, ino: Ino, session: SessionId) -> impl Iterator<Item = HeldLock> {
+        let in_space = move |space: LockSpace| {
+            let mut prefix = Vec::with_capacity(25);
+            prefix.key64(ino.0).u8(space as u8).key128(session.0);
+            self.t.flocks.prefix(prefix)
+        };
+        SPACES.into_iter().flat_map(in_space).map(|(k, l)| k.held(&l))
     }
     /// Locks of one owner on an inode, by offset.
     pub(crate) fn locks_of(
@@ -80,11 +96,15 @@ impl Partition {
         prefix.key64(ino.0);
         let keys: Vec<FileLockKey> = self.t.flocks.prefix(prefix).map(|(k, _)| k).collect();
         self.drop_locks(cx, keys);
+        if !self.t.shared_memory.is_empty() {
+            self.t.shared_memory.remove(&ino);
+        }
     }
     /// Removes these locks, and notes their inodes as unlocked.
     pub(crate) fn drop_locks(&mut self, cx: &mut Cx, keys: Vec<FileLockKey>) {
         for key in keys {
             self.t.flocks.remove(&key);
+            self.settle_shared_memory(key.ino);
             cx.unlocked.insert(key.ino);
         }
     }
@@ -98,6 +118,12 @@ pub(super) fn set(p: &mut Partition, cx: &mut Cx, x: &SetLock) -> FsResult<Write
     check(x.owner, x.start, x.end)?;
     let inode = p.inode(x.ino)?;
     let session = cx.caller.as_ref().ok_or(FsError::Invalid)?.session;
+    let granted = WriteReply::Locked { attr: inode.attr(x.ino), quiet_ms: 0 };
+    if x.memory == MemoryUse::Stores && p.level() >= SHARED_MEMORY_LEVEL {
+        // The writes that have extended the file may not be committed yet.
+        shared_memory::note_stores(p, session, x.ino, inode.size.max(x.end));
+        return Ok(p.memory_holder(x.ino).map_or(granted, WriteReply::LockBlocked));
+    }
     let write = match x.op {
         LockOp::Unlock => None,
         LockOp::Read => Some(false),
@@ -112,8 +138,13 @@ pub(super) fn set(p: &mut Partition, cx: &mut Cx, x: &SetLock) -> FsResult<Write
         }
         return Ok(WriteReply::LockBlocked(holder));
     }
-    replace(p, cx, session, x, write)?;
-    Ok(WriteReply::Locked { attr: inode.attr(x.ino), quiet_ms: 0 })
+    shared_memory::note_request(p, session, x, inode.size);
+    if let Some(holder) = write.and_then(|_| p.foreign_memory_holder(x.ino, session)) {
+        return if x.wait { Err(FsError::NoLocks) } else { Ok(WriteReply::LockBlocked(holder)) };
+    }
+    let replaced = replace(p, cx, session, x, write);
+    p.settle_shared_memory(x.ino);
+    replaced.map(|()| granted)
 }
 
 /// The locks `before` with the range set to `write` (None: to nothing), in offset order, neighbours joined.
@@ -183,14 +214,13 @@ pub(super) fn get(
 ) -> FsResult<Option<HeldLock>> {
     check(owner, span.0, span.1)?;
     p.inode(ino)?;
-    Ok(p.lock_in_the_way(ino, session, owner, span, write))
+    Ok(p.lock_in_the_way(ino, session, owner, span, write).or_else(|| p.foreign_memory_holder(ino, session)))
 }
 
 /// All locks on an inode.
 pub(super) fn list(p: &Partition, ino: Ino) -> FsResult<Vec<HeldLock>> {
     p.inode(ino)?;
-    let all = [LockSpace::Posix, LockSpace::Flock].into_iter().flat_map(|space| p.locks_on(ino, space));
-    Ok(all.map(|(k, l)| k.held(&l)).collect())
+    Ok(p.inode_locks(ino).collect())
 }
 
 /// Contradictions: locks without an inode or a session, overlaps of one owner, conflicts between owners.

@@ -17,11 +17,12 @@ pub(crate) mod owners;
 pub mod prim;
 pub mod quota;
 pub mod read;
-mod recall;
 pub(crate) mod rename;
 pub(crate) mod reserve;
 mod setattr;
+pub(crate) mod shared_memory;
 mod unlink;
+mod untrash;
 mod xattr;
 
 use crate::{Cx, Partition, WritePlan, delegate, locks};
@@ -49,7 +50,7 @@ pub(crate) fn write(p: &mut Partition, cx: &mut Cx, write: &Write) -> FsResult<W
         Write::RemoveXattr(x) => xattr::remove(p, cx, x),
         Write::SetLock(x) => flock::set(p, cx, x),
         Write::Tmpfile(x) => create::unnamed(p, cx, x),
-        Write::Recall(x) => recall::apply(p, cx, x),
+        Write::Untrash(x) => untrash::apply(p, cx, x),
         Write::SetAtimes(x) => atimes::apply(p, cx, x),
         Write::CopyRange(x) => copy::apply(p, cx, x),
         Write::Reserve(x) => reserve::apply(p, cx, x),
@@ -75,7 +76,7 @@ impl Partition {
             Write::Link(x) => link::plan(self, x),
             Write::Unlink(x) => unlink::plan(self, x),
             Write::Rename(x) => rename::plan(self, x),
-            Write::Recall(x) => recall::plan(self, x),
+            Write::Untrash(x) => untrash::plan(self, x),
             Write::Supersede(_) => WritePlan::Transaction,
             _ => WritePlan::Local,
         }

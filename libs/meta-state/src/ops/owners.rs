@@ -1,18 +1,18 @@
 //! What users and groups have in a volume, and what they may have (`docs/design/metadata.md`).
 //!
 //! - Each inode counts for its user and its group, in the command that changes it, but not in the trash: as for a tree.
-//! - That begins when the group is at [`OWNER_QUOTA_LEVEL`]. Inodes that are there by then are counted in the order of
+//! - That begins with [`Behaviour::OwnerQuotas`]. Inodes that are there by then are counted in the order of
 //!   their numbers, a batch per command. A change of one whose turn has not come changes no sum. So each inode is in
 //!   the sums exactly once, whatever happens meanwhile.
 //! - The partition of the volume's root has the limits. No partition refuses anything for them: the client does.
 
 use crate::{
-    Cx, Partition,
+    Behaviour, Cx, Partition,
     record::{Counted, Owned, OwnerLimit, OwnerUse},
 };
 use fusefs_types::{
     FsError, FsResult, Ino, limits,
-    quota::{Amount, FileOwner, OWNER_QUOTA_LEVEL, OwnerQuota},
+    quota::{Amount, FileOwner, OwnerQuota},
 };
 use std::collections::BTreeMap;
 
@@ -111,10 +111,10 @@ impl Partition {
     }
     /// The next inode that has to be counted; None = all are, or the group has not the feature level.
     pub(crate) fn uncounted(&self) -> Option<Ino> {
-        Some(self.counted_below()).filter(|below| *below != ALL && self.level() >= OWNER_QUOTA_LEVEL)
+        Some(self.counted_below()).filter(|below| *below != ALL && self.has(Behaviour::OwnerQuotas))
     }
-    /// An inode was made, changed or removed, or went into the trash or out of it. That does not ask for the feature
-    /// level: answered operations are executed at that of their delegation.
+    /// An inode was made, changed or removed, or went into the trash or out of it. This does not check the feature
+    /// level, because write-behind operations are executed at the level of their delegation.
     pub(crate) fn charge_owners(&mut self, ino: Ino, before: Option<Owned>, after: Option<Owned>) {
         if before == after || ino >= self.counted_below() {
             return;

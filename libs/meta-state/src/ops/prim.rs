@@ -154,10 +154,11 @@ impl Partition {
             self.cut_all(cx, ino, &mut inode);
         }
         if inode.xattrs > 0 {
-            let names: Vec<_> = self.xattrs_of(ino).map(|(k, _)| k).collect();
+            let names: Vec<_> = self.xattr_charges(ino).map(|(k, _)| k).collect();
             for key in names {
                 self.t.xattrs.remove(&key);
             }
+            self.set_xattr_bytes(&mut inode, 0);
         }
         self.drop_inode_locks(cx, ino);
         self.forget_imported(ino);

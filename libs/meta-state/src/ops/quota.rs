@@ -5,8 +5,8 @@
 //!   As in XFS, usage cannot move between trees atomically.
 //! - A directory that gets another number has *unsorted* entries. The leader's background work sorts them in the order
 //!   of their readdir cookies, a batch per command, and one that leaves its directory before is sorted first. So an
-//!   entry in front of that work has the number of its directory, unless it is the top of a tree, or a file with names
-//!   in several trees.
+//!   entry in front of that work has the number of its directory, unless it is a quota root, or a file with names in
+//!   several trees.
 //! - A directory of another partition that moves comes into the tree with the steps of its transaction.
 //! - The partition of the volume's root has the limits. No partition refuses anything for them: the client does, before
 //!   it acknowledges a write (PROTOCOL 35).
@@ -14,7 +14,7 @@
 use super::owners;
 use crate::{
     Cx, Partition,
-    delegate::Lent,
+    delegate::DelegatedDir,
     locks,
     record::{Charge, Dentry, DentryKey, Inode, Quota, Unsorted},
 };
@@ -23,7 +23,7 @@ use fusefs_types::{
     check::NamePlace,
     limits,
     ops::Write,
-    quota::{Amount, QuotaStep, TREE_TOP, TreeQuota},
+    quota::{Amount, QUOTA_ROOT, QuotaStep, TreeQuota},
     trash::RemovedId,
     txn::{TxnId, TxnMessage, TxnPart, TxnStep},
 };
@@ -46,7 +46,7 @@ pub struct Stray {
 }
 
 impl Stray {
-    /// What brings the inode into the tree; `change` is the stamp that it has. The answer Ok allows
+    /// The message that brings the inode into the tree; `change` is the inode's stamp. The reply Ok allows
     /// [`Stray::sorted`].
     pub fn message(&self, coordinator: PartitionId, change: Hlc) -> TxnMessage {
         // The number of no transaction: no floor is above it.
@@ -63,8 +63,8 @@ impl Stray {
 /// Executes a command about limits.
 pub(crate) fn apply(p: &mut Partition, cx: &mut Cx, step: &QuotaStep) -> FsResult<()> {
     match *step {
-        QuotaStep::Limit { top, limit } => return set_limit(p, top, limit),
-        QuotaStep::Top { top, project } => return set_top(p, cx, top, project),
+        QuotaStep::Limit { root_dir, limit } => return set_limit(p, root_dir, limit),
+        QuotaStep::RootDir { root_dir, project } => return set_quota_root(p, cx, root_dir, project),
         QuotaStep::Unsort { dir } => {
             p.dir(dir)?;
             locks::entries_exclusive(p, dir)?; // one that leaves now would not be sorted first
@@ -80,17 +80,17 @@ pub(crate) fn apply(p: &mut Partition, cx: &mut Cx, step: &QuotaStep) -> FsResul
 }
 
 /// Errors: WrongRange, Invalid (the root: the volume has limits of its own), NoSpace (too many quotas).
-fn set_limit(p: &mut Partition, top: Ino, limit: Option<Amount>) -> FsResult<()> {
+fn set_limit(p: &mut Partition, root_dir: Ino, limit: Option<Amount>) -> FsResult<()> {
     if !p.owns(Ino::ROOT) {
         return Err(FsError::WrongRange);
     }
-    if top == Ino::ROOT || top.0 == 0 {
+    if root_dir == Ino::ROOT || root_dir.0 == 0 {
         return Err(FsError::Invalid);
     }
     let (mut known, mut limited, mut last) = (None, 0, (0, Quota::default()));
     for row in p.t.quotas.iter() {
-        known = known.or((row.1.top == top).then_some(row));
-        limited += usize::from(row.1.top.0 != 0);
+        known = known.or((row.1.root_dir == root_dir).then_some(row));
+        limited += usize::from(row.1.root_dir.0 != 0);
         last = row;
     }
     match (known, limit) {
@@ -98,7 +98,7 @@ fn set_limit(p: &mut Partition, top: Ino, limit: Option<Amount>) -> FsResult<()>
         (Some((project, quota)), None) => p.put_quota(project, &Quota { used: quota.used, ..Quota::default() }),
         (None, Some(limit)) if limited < limits::QUOTAS_MAX => {
             let project = last.0.checked_add(1).ok_or(FsError::NoSpace)?;
-            p.put_quota(project, &Quota { top, limit, used: Amount::default() });
+            p.put_quota(project, &Quota { root_dir, limit, used: Amount::default() });
             p.put_quota(last.0, &last.1); // it may go now
         }
         (None, Some(_)) => return Err(FsError::NoSpace),
@@ -107,18 +107,18 @@ fn set_limit(p: &mut Partition, top: Ino, limit: Option<Amount>) -> FsResult<()>
     Ok(())
 }
 
-/// Errors: WrongRange, NotFound, NotDirectory; Conflict while a transaction works in the directory, or a session has it
-/// for itself.
-fn set_top(p: &mut Partition, cx: &Cx, top: Ino, project: u32) -> FsResult<()> {
-    let mut dir = p.dir(top)?;
-    let is_top = dir.flags & TREE_TOP != 0;
-    if project == 0 && is_top {
-        dir.flags &= !TREE_TOP;
+/// Errors: WrongRange, NotFound, NotDirectory; Conflict while a transaction works in the directory, or while it is
+/// delegated.
+fn set_quota_root(p: &mut Partition, cx: &Cx, root_dir: Ino, project: u32) -> FsResult<()> {
+    let mut dir = p.dir(root_dir)?;
+    let is_quota_root = dir.flags & QUOTA_ROOT != 0;
+    if project == 0 && is_quota_root {
+        dir.flags &= !QUOTA_ROOT;
         dir.touch(cx.stamp);
-        p.put_inode(top, &dir);
-    } else if project != 0 && (!is_top || dir.project != project) {
-        dir.flags |= TREE_TOP;
-        enter(p, cx, top, dir, project)?;
+        p.put_inode(root_dir, &dir);
+    } else if project != 0 && (!is_quota_root || dir.project != project) {
+        dir.flags |= QUOTA_ROOT;
+        enter(p, cx, root_dir, dir, project)?;
     }
     Ok(())
 }
@@ -148,7 +148,7 @@ fn unsort(p: &mut Partition, cx: &Cx, dir: Ino) {
 
 /// An inode here, if it has to come into the tree of its directory.
 fn stranger(p: &Partition, ino: Ino, project: u32) -> Option<Inode> {
-    p.t.inodes.get(&ino).filter(|inode| inode.project != project && inode.flags & TREE_TOP == 0)
+    p.t.inodes.get(&ino).filter(|inode| inode.project != project && inode.flags & QUOTA_ROOT == 0)
 }
 
 /// Sorts an entry whose inode is here.
@@ -166,8 +166,8 @@ pub(crate) fn enlist(p: &mut Partition, cx: &Cx, ino: Ino, change: Hlc, project:
     if inode.change != change {
         return Err(FsError::Conflict);
     }
-    if inode.flags & TREE_TOP != 0 {
-        return Ok(()); // its end as a top gives it a new stamp
+    if inode.flags & QUOTA_ROOT != 0 {
+        return Ok(()); // it gets a new stamp when it stops being a quota root
     }
     if inode.project != project {
         return enter(p, cx, ino, inode, project);
@@ -223,7 +223,7 @@ pub(crate) struct QuotaWork {
     /// Entries that other partitions have to sort.
     pub strays: Vec<Stray>,
     /// Directories that are the next to be sorted, once their delegates have returned them.
-    pub lent: Vec<Lent>,
+    pub delegated: Vec<DelegatedDir>,
 }
 
 /// Derived from the records: each leader finds the same.
@@ -232,7 +232,7 @@ pub(crate) fn work(p: &Partition) -> QuotaWork {
     for (dir, row) in p.t.unsorted.iter().take(SORTED_AT_ONCE) {
         let project = p.t.inodes.get(&dir).map_or(0, |inode| inode.project);
         let next = entries(p, dir, row.from).next();
-        let lent = next.as_ref().and_then(|(_, entry)| p.lent(entry.ino));
+        let delegated = next.as_ref().and_then(|(_, entry)| p.delegated_dir(entry.ino));
         match next {
             Some((key, entry)) if !p.owns(entry.ino) => work.strays.push(Stray {
                 place: NamePlace { directory: dir, cookie: key.cookie },
@@ -242,7 +242,9 @@ pub(crate) fn work(p: &Partition) -> QuotaWork {
             }),
             // Its transaction ends soon, and that wakes the leader.
             Some((_, entry)) if locks::entries_exclusive(p, entry.ino).is_err() => {}
-            Some((_, entry)) if lent.is_some() && stranger(p, entry.ino, project).is_some() => work.lent.extend(lent),
+            Some((_, entry)) if delegated.is_some() && stranger(p, entry.ino, project).is_some() => {
+                work.delegated.extend(delegated)
+            }
             _ => work.here = true,
         }
     }
@@ -266,17 +268,17 @@ pub(crate) fn stays(p: &mut Partition, cx: &Cx, part: &TxnPart, project: u32) ->
             }
         }
         TxnPart::Moved { ino, .. } => sort_in(p, cx, *ino, project),
-        TxnPart::Recall { id, uid, .. } => recalled(p, cx, *id, *uid, project).map(drop),
+        TxnPart::Untrash { id, uid, .. } => untrashed(p, cx, *id, *uid, project).map(drop),
         _ => Ok(()),
     }
 }
 
 /// A removed name is about to come back in a directory of this tree. An inode without another name comes into the tree
 /// with it: in the trash it counts for none. CrossDevice: its other names are in another tree. All other errors are
-/// those of [`Partition::can_recall`], and Conflict.
-pub(crate) fn recalled(p: &mut Partition, cx: &Cx, id: RemovedId, uid: u32, project: u32) -> FsResult<Inode> {
+/// those of [`Partition::can_untrash`], and Conflict.
+pub(crate) fn untrashed(p: &mut Partition, cx: &Cx, id: RemovedId, uid: u32, project: u32) -> FsResult<Inode> {
     locks::link_free(p, id.ino)?;
-    let inode = p.can_recall(id, uid)?;
+    let inode = p.can_untrash(id, uid)?;
     if inode.nlink == 0 {
         sort_in(p, cx, id.ino, project)?;
     } else if inode.project != project {
@@ -288,7 +290,13 @@ pub(crate) fn recalled(p: &mut Partition, cx: &Cx, id: RemovedId, uid: u32, proj
 /// What the partition knows of a tree, or of all (0).
 pub(super) fn list(p: &Partition, project: u32) -> Vec<TreeQuota> {
     let unsorted = p.t.unsorted.len();
-    let tree = |(project, q): (u32, Quota)| TreeQuota { project, top: q.top, limit: q.limit, used: q.used, unsorted };
+    let tree = |(project, q): (u32, Quota)| TreeQuota {
+        project,
+        root_dir: q.root_dir,
+        limit: q.limit,
+        used: q.used,
+        unsorted,
+    };
     if project != 0 {
         return vec![tree((project, p.t.quotas.get(&project).unwrap_or_default()))];
     }

@@ -1,14 +1,14 @@
-//! Reads: a partition answers them from its state, never through the log. The metanode has made sure that the state is
-//! recent enough (ReadIndex). Which sessions have a file open, the leader keeps in memory (PROTOCOL 22).
+//! Reads: a partition serves them from its state, never through the log. The metanode has made sure that the state is
+//! recent enough (ReadIndex). The leader keeps in memory which sessions have a file open (PROTOCOL 22).
 //!
 //! - A key of another partition: WrongRange. No such inode: NotFound. A name or inode under an undecided transaction,
-//!   or a name in a directory that another session has for itself: Conflict, and the metanode retries shortly.
-//! - lookup of an absent name is an answer, not an error; in a removed directory it is NotFound.
+//!   or a name in a directory that is delegated to another session: Conflict, and the metanode retries shortly.
+//! - lookup of an absent name gives a reply, not an error; in a removed directory it is NotFound.
 //! - readdir: cookies above `after`, so that it is stateless and survives restarts and concurrent changes; a removed
 //!   directory is empty.
 //! - open by a name that is another inode's by now: NotFound, so that no client opens a file that was replaced. An open
-//!   for reading is answered with the first extents and their inline bytes: a small file needs no other question.
-//! - Extents: slices of the asked range; the metanode adds the bytes of inline ones from the blob file.
+//!   for reading returns the first extents and their inline bytes, so a small file needs no other query.
+//! - Extents: slices of the requested range; the metanode adds the bytes of inline ones from the blob file.
 
 use super::{flock, owners, quota, xattr};
 use crate::{
@@ -21,7 +21,7 @@ use fusefs_types::{
     trash::RemovedId,
 };
 
-/// How much of a file one answer may tell.
+/// How much of a file one reply may carry.
 #[derive(Clone, Copy)]
 struct ExtentRoom {
     extents: usize,
@@ -38,16 +38,21 @@ fn open_room(size: u64) -> ExtentRoom {
     ExtentRoom { extents: limits::OPEN_EXTENTS_MAX, bytes: bytes as u64 }
 }
 
-/// Conflict when the answer depends on a transaction that is not decided here.
+/// Conflict when the reply depends on a transaction that is not decided here.
 fn wait(blocked: bool) -> FsResult<()> {
     if blocked { Err(FsError::Conflict) } else { Ok(()) }
 }
 
 impl Partition {
-    /// Answers a read of `session`.
+    /// Serves a read of `session`.
     pub fn read(&self, session: SessionId, read: &Read) -> FsResult<ReadReply> {
         match read {
             Read::Lookup { parent, name, .. } => self.lookup(session, *parent, name),
+            // The leader adds the lease.
+            Read::LeaseEntries { entries, .. } => Ok(ReadReply::EntryLeases {
+                granted: entries.iter().map(|entry| self.may_lease_entry(session, entry)).collect(),
+                lease_ms: 0,
+            }),
             Read::GetAttr { ino } => self.getattr(*ino).map(ReadReply::Attr),
             Read::GetAttrs { ino, also } => {
                 let others = also.iter().filter_map(|ino| self.getattr(*ino).ok()).collect();
@@ -92,7 +97,7 @@ impl Partition {
                 Ok(ReadReply::Lock { held, ticket: 0 })
             }
             Read::ListLocks { ino } => Ok(ReadReply::Locks(flock::list(self, *ino)?)),
-            // The state has no calls that wait: the leader answers from its queue.
+            // The state has no waiting calls: the leader replies from its queue.
             Read::LockWaits { .. } => Ok(ReadReply::LockWaits(Vec::new())),
             Read::ListTrash { ino, removed, uid, limit } => {
                 let (names, next) = self.list_trash(RemovedId { ino: *ino, removed: *removed }, *uid, *limit);

@@ -14,13 +14,13 @@
 //!   link on that way. Otherwise a transaction. Exchange over partitions is Invalid below feature level 4.
 
 use crate::{
-    Cx, Partition, WritePlan, locks,
+    Behaviour, Cx, Partition, WritePlan, locks,
     ops::{create::whiteout, unlink::removable},
     record::{Dentry, DentryKey},
 };
 use fusefs_types::{
     FileKind, FsError, FsResult, Ino, limits,
-    ops::{EXCHANGE_LEVEL, Rename, RenameMode, WriteReply},
+    ops::{Rename, RenameMode, WriteReply},
 };
 
 /// A rename that passed the checks.
@@ -71,7 +71,7 @@ fn elsewhere(p: &Partition, x: &Rename) -> FsResult<RenameVerdict> {
 
 /// Whether a rename with these flags may take several partitions.
 pub(crate) fn may_span(p: &Partition, mode: RenameMode) -> bool {
-    mode != RenameMode::Exchange || p.level() >= EXCHANGE_LEVEL
+    mode != RenameMode::Exchange || p.has(Behaviour::ExchangesAcrossPartitions)
 }
 
 fn check(p: &Partition, x: &Rename) -> FsResult<RenameVerdict> {

@@ -3,7 +3,7 @@
 //!
 //! - A regular file that exists (NotFound, IsDirectory, Invalid) and is not immutable (NotPermitted). An end above
 //!   `FILE_SIZE_MAX` is FileTooBig.
-//! - A command passes at most `COMMIT_ITEMS_MAX` extents, and answers how far it has come.
+//! - A command passes at most `COMMIT_ITEMS_MAX` extents, and returns how far it has come.
 //! - The size grows to that place. With `keep_size` it stays, and zeroes may lie behind the end of the file, until it
 //!   grows over them or is truncated. mtime, ctime, version = the command's stamp.
 //! - No quota check: the client took the space before (PROTOCOL 35). NoSpace only at [`ALLOCATED_BYTES_MAX`].

@@ -8,12 +8,12 @@
 //!   chattr(1) change always.
 //! - `kill_priv`: set-uid goes, set-gid goes where group execute is set; directories keep both.
 
-use crate::{Cx, Partition, record::Inode};
+use crate::{Behaviour, Cx, Partition, record::Inode};
 use fusefs_types::{
     FileKind, FsError, FsResult, Ino, Time,
     attr::inode_flags,
     limits,
-    ops::{SetAttr, SetTime, TRUNCATION_STAMP_LEVEL, WriteReply},
+    ops::{SetAttr, SetTime, WriteReply},
 };
 
 /// Truncations remembered one by one; older ones share the smallest size.
@@ -83,7 +83,7 @@ pub(super) fn kill_priv(inode: &mut Inode) {
 fn truncate(p: &mut Partition, cx: &mut Cx, ino: Ino, inode: &mut Inode, size: u64) {
     if size < inode.size {
         p.cut_extents(cx, ino, inode, size, u64::MAX);
-        let stamp = if p.level() >= TRUNCATION_STAMP_LEVEL { inode.change.0 } else { 0 };
+        let stamp = if p.has(Behaviour::TruncationStamps) { inode.change.0 } else { 0 };
         inode.trunc_seq = inode.trunc_seq.saturating_add(1).max(stamp);
         note_truncation(&mut inode.trunc_low, inode.trunc_seq, size);
     } else if size == inode.size && p.extents_in(ino, size, u64::MAX).next().is_some() {
@@ -93,7 +93,7 @@ fn truncate(p: &mut Partition, cx: &mut Cx, ino: Ino, inode: &mut Inode, size: u
 }
 
 /// Keeps, for every older `trunc_seq`, the smallest size since: sizes ascend, so the first entry above a sequence is
-/// its answer. A full list merges its two oldest entries towards the smaller size (more is clipped, never less).
+/// its result. A full list merges its two oldest entries towards the smaller size (more is clipped, never less).
 fn note_truncation(low: &mut Vec<(u64, u64)>, seq: u64, size: u64) {
     while low.last().is_some_and(|(_, s)| *s >= size) {
         low.pop();

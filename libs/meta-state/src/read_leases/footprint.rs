@@ -3,10 +3,10 @@
 use crate::{Partition, record::Inode};
 use fusefs_types::{
     Hlc, Ino,
-    answered::{AnsweredBatch, AnsweredBody, AnsweredOp},
     command::Body,
     ops::Write,
     txn::Internal,
+    write_behind::{WriteBehindBatch, WriteBehindBody, WriteBehindOp},
 };
 
 /// The existing inodes that a command may change. A name counts as its directory.
@@ -38,13 +38,13 @@ impl Partition {
             // The first command of a partition also sets the times of the root.
             _ if self.last() == Hlc(0) => Footprint::Unbounded,
             Body::Client(_, write) => self.footprint_of_writes([write], Vec::new()),
-            Body::Answered(batch) if self.is_merged(batch) => Footprint::Unbounded,
-            Body::Answered(batch) => {
+            Body::WriteBehind(batch) if self.is_merged(batch) => Footprint::Unbounded,
+            Body::WriteBehind(batch) => {
                 let (mut writes, mut returned) = (Vec::new(), Vec::new());
                 for op in &batch.ops {
                     match &op.body {
-                        AnsweredBody::Write(write) => writes.push(write),
-                        AnsweredBody::Return(dir) => returned.push(*dir),
+                        WriteBehindBody::Write(write) => writes.push(write),
+                        WriteBehindBody::Return(dir) => returned.push(*dir),
                     }
                 }
                 self.footprint_of_writes(writes, returned)
@@ -55,9 +55,9 @@ impl Partition {
     }
 
     /// Whether the batch may be merged, which can restore directories that it does not name.
-    fn is_merged(&self, batch: &AnsweredBatch) -> bool {
+    fn is_merged(&self, batch: &WriteBehindBatch) -> bool {
         let is_live = self.t.delegations.get(&batch.delegation).is_some_and(|delegation| delegation.over.is_none());
-        !is_live || batch.ops.iter().any(AnsweredOp::spares)
+        !is_live || batch.ops.iter().any(WriteBehindOp::spares)
     }
 
     fn footprint_of_writes<'a>(&self, writes: impl IntoIterator<Item = &'a Write>, mut inos: Vec<Ino>) -> Footprint {
@@ -83,7 +83,7 @@ impl Partition {
     /// Whether a narrow lease may cover the inode: it has a name, is not delegated, and has not changed after `stamp`.
     pub fn may_lease_inode(&self, ino: Ino, stamp: Hlc) -> bool {
         let is_stable = |inode: Inode| {
-            inode.nlink > 0 && inode.change <= stamp && (inode.delegation == 0 || self.lent(ino).is_none())
+            inode.nlink > 0 && inode.change <= stamp && (inode.delegation == 0 || self.delegated_dir(ino).is_none())
         };
         self.t.inodes.get(&ino).is_some_and(is_stable)
     }

@@ -108,7 +108,7 @@ pub struct NarrowLeases {
     quiet_ms: u64,
     paused_ms: u64,
     doublings: u32,
-    planted: Option<NarrowLeaseBug>,
+    injected: Option<NarrowLeaseBug>,
 }
 
 impl NarrowLeases {
@@ -130,18 +130,18 @@ impl NarrowLeases {
             quiet_ms,
             paused_ms: 0,
             doublings: 0,
-            planted: None,
+            injected: None,
         }
     }
 
     /// Gives tests a smaller table, or a bug.
     #[doc(hidden)]
-    pub fn for_tests(self, entries_max: Option<usize>, planted: Option<NarrowLeaseBug>) -> NarrowLeases {
-        NarrowLeases { entries_max: entries_max.unwrap_or(ENTRIES_MAX), planted, ..self }
+    pub fn for_tests(self, entries_max: Option<usize>, injected: Option<NarrowLeaseBug>) -> NarrowLeases {
+        NarrowLeases { entries_max: entries_max.unwrap_or(ENTRIES_MAX), injected, ..self }
     }
 
     fn has_bug(&self, bug: NarrowLeaseBug) -> bool {
-        HOOKS && self.planted == Some(bug)
+        HOOKS && self.injected == Some(bug)
     }
 
     /// The latest stamp that an inode may have in order to be covered. What has just changed is likely to change again.

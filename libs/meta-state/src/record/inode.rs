@@ -9,8 +9,10 @@ use fusefs_types::{
     attr::inode_flags::{APPEND, IMMUTABLE},
 };
 
-/// Of directories that have a delegation.
-const VERSION: u8 = 2;
+/// Of inodes that are charged for extended attributes.
+const VERSION: u8 = 3;
+/// Of other directories that have a delegation.
+const VERSION_DELEGATED: u8 = 2;
 /// Of all others: earlier binaries read them.
 const VERSION_PLAIN: u8 = 1;
 
@@ -54,6 +56,9 @@ pub struct Inode {
     pub project: u32,
     /// Number of extended attributes, access control lists included.
     pub xattrs: u32,
+    /// Bytes of their names and values, apart from those lists. 0 until one of them is set at
+    /// [`fusefs_types::ops::XATTR_CHARGE_LEVEL`].
+    pub xattr_bytes: u64,
     /// Directories: parent. Others 0.
     pub parent: Ino,
     /// Directories: saturating depth below the root, a hint for spilling (PROTOCOL 21).
@@ -88,6 +93,7 @@ impl Inode {
             flags: 0,
             project: 0,
             xattrs: 0,
+            xattr_bytes: 0,
             parent: Ino(0),
             depth: 0,
             delegation: 0,
@@ -100,6 +106,10 @@ impl Inode {
     /// Whether this is a directory.
     pub fn is_dir(&self) -> bool {
         self.kind == FileKind::Directory
+    }
+    /// Bytes that count against quotas and the volume's capacity.
+    pub fn charged_bytes(&self) -> u64 {
+        self.allocated.saturating_add(self.xattr_bytes)
     }
     /// NotPermitted for an immutable inode: no name comes to it, and no byte to its end.
     pub fn may_grow(&self) -> FsResult<()> {
@@ -160,10 +170,21 @@ impl Inode {
             self.project != 0,
             self.xattrs != 0,
             self.delegation != 0,
+            self.xattr_bytes != 0,
         ]
         .iter()
         .enumerate()
         .fold(0, |bits, (i, on)| bits | (u16::from(*on) << i))
+    }
+}
+
+/// The oldest version that has all of these fields. None: no version has them.
+fn version_for(present: u16) -> Option<u8> {
+    match present >> 12 {
+        0 => Some(VERSION_PLAIN),
+        1 => Some(VERSION_DELEGATED),
+        2 | 3 => Some(VERSION),
+        _ => None,
     }
 }
 
@@ -184,7 +205,7 @@ impl Record for Inode {
     fn encode(&self, out: &mut Vec<u8>) {
         let bits = self.present();
         let has = |i: u16| bits >> i & 1 == 1;
-        let version = if has(12) { VERSION } else { VERSION_PLAIN };
+        let version = version_for(bits).unwrap_or(VERSION);
         out.u8(version).u8(self.kind as u8).u16(bits).u16(self.mode).u32(self.uid).u32(self.gid).u64(self.change.0);
         for (i, v) in [(0, self.nlink), (1, self.rdev)] {
             if has(i) {
@@ -215,6 +236,9 @@ impl Record for Inode {
         if has(12) {
             out.u64(self.delegation);
         }
+        if has(13) {
+            out.u64(self.xattr_bytes);
+        }
         match self.kind {
             FileKind::Directory => _ = out.u64(self.parent.0).u8(self.depth),
             FileKind::Symlink => _ = out.rest(&self.target),
@@ -226,7 +250,7 @@ impl Record for Inode {
         let version = g.version(VERSION)?;
         let kind = FileKind::from_dtype(g.u8()?).ok_or(FsError::Corrupt)?;
         let bits = g.u16()?;
-        if bits >> 12 != u16::from(version == VERSION) {
+        if version_for(bits) != Some(version) {
             return Err(FsError::Corrupt);
         }
         let has = |i: u16| bits >> i & 1 == 1;
@@ -262,6 +286,9 @@ impl Record for Inode {
         }
         if has(12) {
             inode.delegation = g.u64()?;
+        }
+        if has(13) {
+            inode.xattr_bytes = g.u64()?;
         }
         match kind {
             FileKind::Directory => (inode.parent, inode.depth) = (Ino(g.u64()?), g.u8()?),

@@ -1,5 +1,5 @@
-//! Orphans and pins (owned by `crate::gc`): inodes without a name that a session may hold open, and what sessions
-//! answered about them (PROTOCOL 22).
+//! Orphans and pins (owned by `crate::gc`): inodes without a name that a session may hold open, and the sessions'
+//! replies about them (PROTOCOL 22).
 
 use super::{Record, RecordHome};
 use crate::codec::{Get, Put};
@@ -48,7 +48,7 @@ impl Record for Orphan {
     }
 }
 
-/// Answer of one session about one orphan.
+/// Reply of one session about one orphan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PinKey {
     /// Orphan.
@@ -56,7 +56,7 @@ pub struct PinKey {
     pub session: SessionId,
 }
 
-/// The answer.
+/// The session's reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pin {
     /// Open there.

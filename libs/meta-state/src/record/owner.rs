@@ -100,6 +100,6 @@ pub struct Owned {
 impl Owned {
     /// Whether it counts is another question: the trash may keep it.
     pub fn of(inode: &Inode) -> Owned {
-        Owned { owners: [FileOwner::User(inode.uid), FileOwner::Group(inode.gid)], bytes: inode.allocated }
+        Owned { owners: [FileOwner::User(inode.uid), FileOwner::Group(inode.gid)], bytes: inode.charged_bytes() }
     }
 }

@@ -7,14 +7,11 @@ use fusefs_types::{FsResult, Hlc, Ino, quota::Amount};
 
 const VERSION: u8 = 1;
 
-/// Feature level from which on a group may have these records.
-pub const QUOTA_LEVEL: u32 = 5;
-
 /// A tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Quota {
-    /// Its top and its limit, in the partition of the volume's root. `Ino(0)` elsewhere, and without a limit.
-    pub top: Ino,
+    /// Its quota root and its limit, in the partition of the volume's root. `Ino(0)` elsewhere, and without a limit.
+    pub root_dir: Ino,
     pub limit: Amount,
     /// What its inodes use here.
     pub used: Amount,
@@ -35,7 +32,7 @@ impl Record for Quota {
         g.end().map(|()| project)
     }
     fn encode(&self, out: &mut Vec<u8>) {
-        out.u8(VERSION).u64(self.top.0);
+        out.u8(VERSION).u64(self.root_dir.0);
         for amount in [self.limit, self.used] {
             out.u64(amount.bytes).u64(amount.inodes);
         }
@@ -43,10 +40,10 @@ impl Record for Quota {
     fn decode(bytes: &[u8]) -> FsResult<Quota> {
         let mut g = Get(bytes);
         g.version(VERSION)?;
-        let top = Ino(g.u64()?);
+        let root_dir = Ino(g.u64()?);
         let limit = Amount { bytes: g.u64()?, inodes: g.u64()? };
         let used = Amount { bytes: g.u64()?, inodes: g.u64()? };
-        g.end().map(|()| Quota { top, limit, used })
+        g.end().map(|()| Quota { root_dir, limit, used })
     }
 }
 
@@ -55,15 +52,14 @@ impl Record for Quota {
 pub struct Charge {
     /// Number of the tree.
     pub project: u32,
-    /// Bytes allocated.
+    /// See [`Inode::charged_bytes`].
     pub bytes: u64,
 }
 
 impl Charge {
     /// None: it is in no tree.
     pub fn of(inode: &Inode) -> Option<Charge> {
-        let Inode { project, allocated: bytes, .. } = *inode;
-        (project != 0).then_some(Charge { project, bytes })
+        (inode.project != 0).then_some(Charge { project: inode.project, bytes: inode.charged_bytes() })
     }
 }
 

@@ -32,7 +32,7 @@ pub enum StoredOutcome {
 pub struct StoredReply {
     /// Fingerprint of the request.
     pub fingerprint: u64,
-    /// Answer.
+    /// The reply.
     pub outcome: StoredOutcome,
 }
 

@@ -7,12 +7,15 @@ use fusefs_types::{FsError, FsResult, Hlc, Ino, Name, trash::RemovedId};
 
 const VERSION: u8 = 1;
 
+/// Marks the time of a directory that an early purge has passed over, so that it sorts behind all other names.
+pub const SPARED: u64 = 1 << 63;
+
 /// A removed name. Key = inode, stamp of the removal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Removed {
     /// Directory that it was in.
     pub parent: Ino,
-    /// Since when it is kept, as [`Trash::clock_ms`] counts.
+    /// Since when it is kept, as [`Trash::clock_ms`] counts, perhaps with [`SPARED`].
     pub since_ms: u64,
     /// It was given up, and its inode waits to be freed: it never has a name again.
     pub given_up: bool,
@@ -102,7 +105,7 @@ const SLACK_MS: (u64, u64) = (1_000, 3_600_000);
 pub struct Trash {
     /// How long names are kept; 0 = they are not.
     pub keep_ms: u64,
-    /// Map generation of the order that has set it.
+    /// Map generation of the command that has set it.
     pub generation: u64,
     /// Time that leaders have measured while there was a trash. It stands still while there is no leader, and no wrong
     /// clock moves it.
@@ -126,11 +129,12 @@ impl Trash {
     }
     /// Whether a name has been kept for long enough.
     pub fn is_over(&self, since_ms: u64) -> bool {
-        self.keep_ms == 0 || since_ms.saturating_add(self.keep_ms).saturating_add(self.slack_ms()) <= self.clock_ms
+        self.keep_ms == 0
+            || (since_ms & !SPARED).saturating_add(self.keep_ms).saturating_add(self.slack_ms()) <= self.clock_ms
     }
     /// How long a name must still be kept.
     pub fn left_ms(&self, since_ms: u64) -> u64 {
-        since_ms.saturating_add(self.keep_ms).saturating_sub(self.clock_ms).min(self.keep_ms)
+        (since_ms & !SPARED).saturating_add(self.keep_ms).saturating_sub(self.clock_ms).min(self.keep_ms)
     }
 }
 

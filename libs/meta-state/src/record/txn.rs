@@ -51,7 +51,7 @@ impl Wire for TxnState {
     }
 }
 
-/// How far a part of a transaction is, with the participant's latest answer.
+/// How far a part of a transaction is, with the participant's latest reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PartState {
     /// Not asked yet.
@@ -69,7 +69,7 @@ pub enum PartState {
 }
 
 impl PartState {
-    /// Latest answer.
+    /// Latest reply.
     pub fn reply(&self) -> Option<&PartReply> {
         match self {
             PartState::Held | PartState::Asked | PartState::Delegated => None,
@@ -77,7 +77,7 @@ impl PartState {
             PartState::Closed(reply) => reply.as_ref(),
         }
     }
-    /// Closes the part, which keeps its latest answer.
+    /// Closes the part, which keeps its latest reply.
     pub(crate) fn close(&mut self) {
         *self = PartState::Closed(self.reply().cloned());
     }
@@ -86,7 +86,7 @@ impl PartState {
     }
 }
 
-/// A tag byte, then the answer. A state without one has its place, too.
+/// A tag byte, then the reply. A state without a reply has a place for one, too.
 impl Wire for PartState {
     fn put(&self, out: &mut Vec<u8>) {
         out.u8(match self {
@@ -202,7 +202,7 @@ pub struct ParticipantKey {
 pub enum Participant {
     /// Checked and locked.
     Prepared(TxnPart, PartReply),
-    /// Done with this answer.
+    /// Done with this reply.
     Done(PartReply),
     /// Refused or aborted, for ever.
     Refused(FsError),

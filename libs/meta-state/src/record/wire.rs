@@ -9,8 +9,8 @@ use fusefs_types::{
     lock::{HeldLock, LockOp, LockOwner, LockSpace, SetLock},
     ops::{
         Append, Commit, CopyRange, Create, Delegate, DelegateEmpty, Delegated, Link, NewNode, Piece, QueueCopy,
-        ReadTime, Recall, RemoveXattr, Rename, RenameMode, Reserve, SetAtimes, SetAttr, SetTime, SetXattr, Supersede,
-        Tmpfile, Unlink, Write, WriteReply, XattrMode,
+        ReadTime, RemoveXattr, Rename, RenameMode, Reserve, SetAtimes, SetAttr, SetTime, SetXattr, Supersede, Tmpfile,
+        Unlink, Untrash, Write, WriteReply, XattrMode,
     },
     trash::RemovedId,
     txn::{PartReply, TxnId, TxnPart},
@@ -39,10 +39,10 @@ pub fn fingerprint(write: &Write) -> u64 {
     hash(&bytes)
 }
 
-/// Hash of an answer, by which a partition sees whether a client has answered as it does itself. Access times do not
-/// count, because reading changes them, and neither does the link count of a file that has lost a name: the client may
-/// know the file by that name only. Never 0.
-pub fn answer_print(reply: &WriteReply) -> u64 {
+/// Hash of a reply, by which a partition sees whether a client's local reply equals its own. Access times do not count,
+/// because reading changes them, and neither does the link count of a file that has lost a name: the client may know
+/// the file by that name only. The hash is never 0.
+pub fn reply_hash(reply: &WriteReply) -> u64 {
     let mut reply = reply.clone();
     if let WriteReply::Unlinked { nlink, .. } = &mut reply {
         *nlink = 0;
@@ -234,7 +234,7 @@ wire! { struct Extent { offset, len, codec, source } }
 wire! { struct Create { parent, name, node, mode, uid, gid, exclusive } without masked }
 wire! { struct Tmpfile { parent, mode, uid, gid } without masked }
 wire! { struct RemovedId { ino, removed } }
-wire! { struct Recall { id, uid, to } }
+wire! { struct Untrash { id, uid, to } }
 wire! { struct SetAtimes { times } }
 wire! { struct ReadTime { ino, change, atime } }
 wire! { struct Link { ino, parent, name } }
@@ -243,7 +243,7 @@ wire! { struct Rename { parent, name, new_parent, new_name, mode } }
 wire! { struct SetAttr { ino, mode, uid, gid, size, atime, mtime, ctime, kill_priv } without flags }
 wire! { struct Commit { files } }
 wire! { struct CommitFile { ino, trunc_seq, pieces, mtime, grow_to, kill_priv } without set }
-wire! { struct Append { ino, pieces, len } without answered, mtime, trunc_seq, kill_priv }
+wire! { struct Append { ino, pieces, len } without acknowledged, mtime, trunc_seq, kill_priv }
 wire! { struct CopyRange { ino, offset, from, skip, len } }
 wire! { struct Reserve { ino, offset, len, keep_size } }
 wire! { struct SetXattr { ino, name, value, mode } without kill_set_gid }
@@ -252,14 +252,14 @@ wire! { struct Supersede { ino, entry, expected, by } without term }
 wire! { struct QueueCopy { inos } }
 wire! { struct Delegate { dir, known } }
 wire! { struct DelegateEmpty { dirs, known } }
-wire! { struct Delegated { attr, depth, delegation, mark, level, numbers } }
+wire! { struct Delegated { attr, depth, delegation, watermark, level, numbers } }
 wire! { struct Attr {
     ino, kind, mode, uid, gid, nlink, rdev, size, allocated, atime, mtime, ctime, btime, change, trunc_seq, flags,
     project, parent, has_xattr,
 } }
 wire! { struct PartReply { done, existing, attr } }
 wire! { struct LockOwner { space, id } }
-wire! { struct SetLock { ino, owner, start, end, op, pid, wait } }
+wire! { struct SetLock { ino, owner, start, end, op, pid, wait } without memory }
 wire! { struct HeldLock { session, owner, start, end, write, pid } }
 wire! { struct TxnId { coordinator, seq } }
 wire! { enum Origin { 0 Fuse, 1 Journal, 2 Internal, } }
@@ -289,7 +289,7 @@ wire! { enum TxnPart {
     3 MakeDirectory { near, parent, mode, uid, gid, depth, project } without default_acl, 4 AddLink { ino },
     5 DropLink { ino }, 6 RemoveDirectory { ino }, 7 Moved { ino, parent },
     8 Exchange { parent, name, had, child, kind }, 9 Whiteout { parent, name, child, kind, uid, gid },
-    22 Discard { ino, parent, name, directory }, 23 Recall { id, uid, parent },
+    22 Discard { ino, parent, name, directory }, 23 Untrash { id, uid, parent },
     24 MakeFile { near, node, mode, uid, gid, project, default_acl },
     60 Supersede { ino, by },
 } }
@@ -349,11 +349,20 @@ mod tests {
                 kill_set_gid: false,
             }),
             Write::RemoveXattr(RemoveXattr { ino, name: none }),
-            Write::SetLock(SetLock { ino, owner, start: 0, end: 0, op: LockOp::Read, pid: 1, wait: false }),
+            Write::SetLock(SetLock {
+                ino,
+                owner,
+                start: 0,
+                end: 0,
+                op: LockOp::Read,
+                pid: 1,
+                wait: false,
+                memory: Default::default(),
+            }),
             Write::Tmpfile(Tmpfile { parent, mode, masked, uid, gid }),
             Write::CopyRange(CopyRange { ino, offset: 0, from: ino, skip: 0, len: 0 }),
             Write::Reserve(Reserve { ino, offset: 0, len: 0, keep_size: false }),
-            Write::Recall(Recall { id: RemovedId::default(), uid: 0, to: None }),
+            Write::Untrash(Untrash { id: RemovedId::default(), uid: 0, to: None }),
             Write::SetAtimes(SetAtimes { times: Vec::new() }),
             Write::Delegate(Delegate { dir: ino, known: 0 }),
             Write::DelegateEmpty(DelegateEmpty { dirs: vec![ino], known: 1 }),
@@ -370,12 +379,12 @@ mod tests {
     #[test]
     fn answers_differ_in_all_but_what_a_client_cannot_know() {
         let attr = Inode::new(FileKind::Directory, 0o755, 1, 1, Hlc(5)).attr(Ino(2));
-        let given = |attr| Delegated { attr, depth: 3, delegation: 4, mark: 5, level: 6, numbers: vec![(7, 8)] };
-        let print = |attr| answer_print(&WriteReply::Delegated(given(attr)));
+        let given = |attr| Delegated { attr, depth: 3, delegation: 4, watermark: 5, level: 6, numbers: vec![(7, 8)] };
+        let print = |attr| reply_hash(&WriteReply::Delegated(given(attr)));
         assert_eq!(print(attr), print(Attr { atime: Time(9), ..attr }));
         assert_ne!(print(attr), print(Attr { mode: 0o700, ..attr }));
-        assert_ne!(print(attr), answer_print(&WriteReply::Attr(attr)));
-        let unlinked = |ino, nlink| answer_print(&WriteReply::Unlinked { ino: Ino(ino), nlink, parent: attr });
+        assert_ne!(print(attr), reply_hash(&WriteReply::Attr(attr)));
+        let unlinked = |ino, nlink| reply_hash(&WriteReply::Unlinked { ino: Ino(ino), nlink, parent: attr });
         assert_eq!(unlinked(7, 1), unlinked(7, 0));
         assert_ne!(unlinked(7, 1), unlinked(8, 1));
     }

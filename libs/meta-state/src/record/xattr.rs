@@ -3,7 +3,7 @@
 use super::{Record, RecordHome};
 use crate::codec::{Get, Put};
 use bytes::Bytes;
-use fusefs_types::{FsResult, Ino};
+use fusefs_types::{FsResult, Ino, ops::xattr_charge};
 
 const VERSION: u8 = 1;
 
@@ -14,6 +14,13 @@ pub struct XattrKey {
     pub ino: Ino,
     /// Full name, e.g. `user.a`.
     pub name: Bytes,
+}
+
+impl XattrKey {
+    /// Bytes that the attribute is charged if its record has this length.
+    pub(crate) fn charge(&self, record_len: usize) -> u64 {
+        xattr_charge(&self.name, record_len.saturating_sub(size_of_val(&VERSION)))
+    }
 }
 
 /// Its value.

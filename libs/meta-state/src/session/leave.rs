@@ -1,6 +1,6 @@
 //! What an ended session leaves behind goes a batch per command: first its locks, for which other sessions wait, then
-//! its answers about orphans, then its replies. The first command marks the session as ended, so nothing is added
-//! behind the walk.
+//! its replies about orphans, then its stored replies. The first command marks the session as ended, so nothing is
+//! added behind the walk.
 
 use crate::{
     Cx, Partition,

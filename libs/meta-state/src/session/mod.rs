@@ -6,14 +6,14 @@ pub mod acks;
 mod leave;
 
 use crate::{
-    Cx, InternalReply, Partition,
+    Behaviour, Cx, InternalReply, Partition,
     record::{Leaving, ReplyKey, Session, StoredReply, reply::StoredOutcome},
 };
 use fusefs_types::{
     FsError, FsResult, Hlc, SessionId, Token,
     ids::{AckRange, OpId},
     limits,
-    ops::{Caller, GROWTH_LEVEL, WriteReply},
+    ops::{Caller, WriteReply},
     txn::Internal,
 };
 
@@ -69,11 +69,11 @@ pub fn check(p: &mut Partition, caller: &Caller, fingerprint: u64) -> FsResult<A
 
 /// Stored replies that a session may have now.
 fn replies_max(p: &Partition) -> usize {
-    let is_reached = |(bytes, _): &(u64, usize)| p.t.replies.bytes() >= *bytes && p.level() >= GROWTH_LEVEL;
+    let is_reached = |(bytes, _): &(u64, usize)| p.t.replies.bytes() >= *bytes && p.has(Behaviour::BoundedReplies);
     limits::REPLIES_BY_BYTES.into_iter().rfind(is_reached).map_or(limits::REPLIES_PER_SESSION_MAX, |(_, most)| most)
 }
 
-/// [`check`] for a command that runs here alone: a stored reply answers a retry; a transaction that works on the same
+/// [`check`] for a command that runs here alone: a retry gets the stored reply; a transaction that works on the same
 /// operation is Conflict (the retry must be planned again, as a transaction).
 pub fn admit(p: &mut Partition, caller: &Caller, fingerprint: u64) -> FsResult<Option<FsResult<WriteReply>>> {
     match check(p, caller, fingerprint)? {
@@ -239,7 +239,7 @@ impl Partition {
             Some(_) => Ok(()),
         }
     }
-    /// State of an operation: None = never heard of (or acknowledged).
+    /// State of an operation: None = never received (or acknowledged).
     pub fn reply_of(&self, session: SessionId, op: OpId) -> Option<Admission> {
         Some(match self.t.replies.get(&ReplyKey { session, op })?.outcome {
             StoredOutcome::Done(result) => Admission::Done(result),

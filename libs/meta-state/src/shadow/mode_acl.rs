@@ -1,7 +1,4 @@
-//! `cp -a` and `sed -i` set a file's mode as an access control list. A delegate answers that as a chmod.
-//!
-//! It must not journal the list itself: a merge after a revocation compares only the extended attribute, and would undo
-//! another mount's chmod.
+//! `cp -a` and `sed -i` set a file's mode as an access control list. A delegate executes that locally as a chmod.
 
 use super::Shadow;
 use fusefs_types::{

@@ -1,7 +1,7 @@
 //! An operation that the shadow has executed and the client's journal does not have yet.
 //!
-//! It changes the shadow in place, because a clone would copy each block that it touches. No question sees it until it
-//! is confirmed, and it can be taken back if the journal refuses it.
+//! It changes the shadow in place, because a clone would copy each block that it touches. No query sees it until it is
+//! confirmed, and it can be taken back if the journal refuses it.
 
 use super::{NamedFile, Shadow};
 use crate::{
@@ -10,18 +10,18 @@ use crate::{
 };
 use fusefs_types::{
     FsResult, Ino, SessionId,
-    answered::AnsweredOp,
     ops::{Read, ReadReply, WriteReply},
+    write_behind::WriteBehindOp,
 };
 use imbl::{OrdMap, OrdSet};
 use std::borrow::Cow;
 
-/// The result of [`Shadow::try_answer`]. The fields are those of [`super::ShadowAnswer`].
-pub struct TentativeAnswer {
-    /// The answer.
+/// The result of [`Shadow::try_reply`]. The fields are those of [`super::ShadowReply`].
+pub struct TentativeReply {
+    /// The reply.
     pub result: FsResult<WriteReply>,
     /// None: nothing has changed, and there is nothing to confirm.
-    pub op: Option<AnsweredOp>,
+    pub op: Option<WriteBehindOp>,
     /// It is about a file that may have names elsewhere.
     pub is_linked: bool,
 }
@@ -45,7 +45,7 @@ impl Shadow {
         let (meta, outline, named) = (p.meta.clone(), self.outline.clone(), self.named.clone());
         self.savepoint = Some(Savepoint { meta, stored: p.stored, kept: p.kept, outline, named, made: self.made });
     }
-    /// The journal has the tentative operation, so questions see it from now on. False: there is none.
+    /// The journal has the tentative operation, so queries see it from now on. False: there is none.
     pub fn confirm(&mut self) -> bool {
         self.partition.t.discard_undo();
         self.savepoint.take().is_some()
@@ -66,7 +66,7 @@ impl Shadow {
         }
         shadow
     }
-    /// Answers the most frequent questions without the cost of [`Shadow::confirmed`], if the tentative operation has no
+    /// Serves the most frequent queries without the cost of [`Shadow::confirmed`], if the tentative operation has no
     /// effect on them: attributes, and the lookup of an absent name that precedes each create.
     pub(super) fn read_unaffected(&self, session: SessionId, read: &Read) -> Option<Option<FsResult<ReadReply>>> {
         let (Read::GetAttr { ino } | Read::Lookup { parent: ino, .. }) = read else { return None };
@@ -74,7 +74,7 @@ impl Shadow {
         if self.savepoint.is_none() || self.partition.t.inodes.has_undo(ino) {
             return None;
         }
-        let answer = self.read_tables(session, read);
-        (!matches!(answer, Some(Ok(ReadReply::Entry { entry: Some(_), .. })))).then_some(answer)
+        let reply = self.read_tables(session, read);
+        (!matches!(reply, Some(Ok(ReadReply::Entry { entry: Some(_), .. })))).then_some(reply)
     }
 }

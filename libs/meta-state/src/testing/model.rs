@@ -1,6 +1,6 @@
 //! The reference: one tree, one operation at a time. Errors are sets, because an operation that fails for two reasons
-//! may name either. A link count of [`NLINK_UNKNOWN`] in an answer says nothing: a client has removed a name by itself,
-//! and the partition that counts the links had not heard of it.
+//! may name either. A link count of [`NLINK_UNKNOWN`] in a reply says nothing: a client has removed a name locally, and
+//! the partition that counts the links had not learned of it.
 
 use fusefs_types::{
     FsError, FsResult, Ino, Name,
@@ -104,7 +104,7 @@ impl Model {
         }
         left
     }
-    /// Executes `write` if `seen` is a possible answer here; false if it is not.
+    /// Executes `write` if `seen` is a possible reply here; false if it is not.
     pub fn step(&mut self, write: &Write, seen: &FsResult<WriteReply>) -> bool {
         let mut e = Vec::new();
         match write {
@@ -128,7 +128,7 @@ impl Model {
                 }
                 let is_late = matches!(seen, Ok(WriteReply::Linked { attr, .. }) if attr.nlink == NLINK_UNKNOWN);
                 match self.0.get(&x.ino.0) {
-                    // It got this name before the partition heard that its last one was gone.
+                    // It got this name before the partition learned that its last one was gone.
                     None if is_late => _ = self.0.insert(x.ino.0, Node::default()),
                     None => e.extend([FsError::NotFound, FsError::NotPermitted]), // it may have been a directory
                     Some(n) if n.dir => e.push(FsError::NotPermitted),

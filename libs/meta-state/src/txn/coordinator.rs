@@ -1,8 +1,8 @@
-//! A partition as coordinator: begin, collect answers, decide, finish. A crash at any point loses nothing: the next
+//! A partition as coordinator: begin, collect replies, decide, finish. A crash at any point loses nothing: the next
 //! leader derives what to send from the records ([`Partition::txn_work`]).
 
 use crate::{
-    Cx, InternalReply, Partition, locks,
+    Behaviour, Cx, InternalReply, Partition, locks,
     ops::quota,
     record::{PartState, TxnRecord, TxnState, wire::fingerprint},
     session::{self, Admission},
@@ -17,10 +17,7 @@ use fusefs_types::{
     txn::{PartReply, TxnId, TxnMessage, TxnPart, TxnStep},
 };
 
-/// Feature level from which on ctimes are noted beside the participant that decides.
-const BESIDE_LEVEL: u32 = 4;
-
-/// Answer to the client when the transaction is decided and, if committed, applied everywhere.
+/// Reply to the client when the transaction is decided and, if committed, applied everywhere.
 type Final = Option<FsResult<WriteReply>>;
 
 /// Begins (or finds) the transaction of a client's request. Err = refused, nothing stored.
@@ -36,7 +33,7 @@ pub(crate) fn begin(
     }
     let print = fingerprint(write);
     match session::check(p, caller, print)? {
-        Admission::Done(result) => return Ok(InternalReply::Answer { op: None, result }),
+        Admission::Done(result) => return Ok(InternalReply::Reply { op: None, result }),
         Admission::Running(seq) => return Ok(InternalReply::Begun(TxnId { coordinator: p.id, seq })),
         Admission::Fresh => {}
     }
@@ -69,14 +66,14 @@ pub(crate) fn begin(
     match advance(p, cx, seq, record) {
         None => Ok(InternalReply::Begun(txn)),
         Some(Err(e)) if !session::is_outcome(e) => Err(e),
-        Some(result) => Ok(InternalReply::Answer { op: Some(txn), result }),
+        Some(result) => Ok(InternalReply::Reply { op: Some(txn), result }),
     }
 }
 
 fn at_once(p: &mut Partition, caller: &Caller, print: u64, result: FsResult<WriteReply>) -> FsResult<InternalReply> {
     p.meta.operations += 1;
     session::remember(p, caller, print, &result);
-    Ok(InternalReply::Answer { op: None, result })
+    Ok(InternalReply::Reply { op: None, result })
 }
 
 /// Writes the record of a transaction, and has the leader look at it.
@@ -90,7 +87,7 @@ pub(crate) fn floor(p: &Partition) -> u64 {
     p.running_txns().next().unwrap_or(p.meta.next_txn)
 }
 
-/// Asks what can be asked, decides when everything is answered.
+/// Issues the requests that can be issued, and decides when all have a reply.
 fn advance(p: &mut Partition, cx: &mut Cx, seq: u64, mut r: TxnRecord) -> Final {
     match ask(p, cx, seq, &mut r) {
         Ok(true) => {}
@@ -184,7 +181,7 @@ fn is_beside(p: &Partition, r: &TxnRecord, i: usize) -> bool {
         matches!(part, TxnPart::Insert { .. }) && !matches!(state, PartState::Local(_))
     };
     let moved = matches!(r.parts[i].0, TxnPart::Moved { .. });
-    moved && p.level() >= BESIDE_LEVEL && !may_move_directory(r) && r.parts.iter().any(decides)
+    moved && p.has(Behaviour::ParallelSteps) && !may_move_directory(r) && r.parts.iter().any(decides)
 }
 
 /// Part `i` has been prepared: an insert that found a dentry adds the part that takes the name from the old inode, an
@@ -209,7 +206,7 @@ fn found(p: &Partition, r: &mut TxnRecord, i: usize) -> bool {
     true
 }
 
-/// A participant answered prepare or execute.
+/// A participant has replied to prepare or execute.
 pub(crate) fn prepared(
     p: &mut Partition,
     cx: &mut Cx,
@@ -228,7 +225,7 @@ pub(crate) fn prepared(
         return Ok(InternalReply::Done);
     }
     if r.state != TxnState::Preparing || !matches!(asked, PartState::Asked | PartState::Delegated) {
-        return Ok(InternalReply::Done); // a repeated answer
+        return Ok(InternalReply::Done); // a repeated reply
     }
     match result {
         Ok(reply) => {
@@ -237,27 +234,27 @@ pub(crate) fn prepared(
             r.parts[i].1 = if closed { PartState::Closed(Some(reply)) } else { PartState::Ready(reply) };
             let go = closed || found(p, &mut r, i);
             let end = if go { advance(p, cx, seq, r) } else { abort(p, seq, r, None) };
-            Ok(answer(p, seq, end))
+            Ok(internal_reply(p, seq, end))
         }
-        // An earlier version cannot read the step. It still hears of the end: a late copy may find it upgraded.
+        // An earlier version cannot read the step. It is still sent the end: a late copy may find it upgraded.
         Err(FsError::UpgradeNeeded) if !delegated => {
             let end = abort(p, seq, r, Some(FsError::Invalid));
-            Ok(answer(p, seq, end))
+            Ok(internal_reply(p, seq, end))
         }
-        // Only what the participant has remembered is an answer.
+        // Only what the participant has remembered counts as a reply.
         Err(e) if !session::is_outcome(*e) && *e != FsError::Conflict => Err(FsError::Invalid),
         Err(e) => {
             r.parts[i].1.close();
             let end = if is_beside(p, &r, i) { advance(p, cx, seq, r) } else { abort(p, seq, r, Some(*e)) };
-            Ok(answer(p, seq, end))
+            Ok(internal_reply(p, seq, end))
         }
     }
 }
 
-fn answer(p: &Partition, seq: u64, end: Final) -> InternalReply {
+fn internal_reply(p: &Partition, seq: u64, end: Final) -> InternalReply {
     match end {
         None => InternalReply::Done,
-        Some(result) => InternalReply::Answer { op: Some(TxnId { coordinator: p.id, seq }), result },
+        Some(result) => InternalReply::Reply { op: Some(TxnId { coordinator: p.id, seq }), result },
     }
 }
 
@@ -268,7 +265,7 @@ pub(crate) fn ancestry(p: &mut Partition, cx: &mut Cx, seq: u64, cycle: bool) ->
         return InternalReply::Done;
     }
     let end = if cycle { abort(p, seq, r, Some(FsError::Invalid)) } else { commit(p, cx, seq, r) };
-    answer(p, seq, end)
+    internal_reply(p, seq, end)
 }
 
 /// A participant finished commit or abort.
@@ -279,7 +276,7 @@ pub(crate) fn finished(p: &mut Partition, cx: &mut Cx, seq: u64, n: u32, reply: 
         TxnState::Committed if matches!(part, PartState::Ready(_)) => {
             *part = PartState::Closed(Some(reply.clone()));
             let end = close(p, cx, seq, r);
-            Ok(answer(p, seq, end))
+            Ok(internal_reply(p, seq, end))
         }
         TxnState::Aborted(_) if matches!(part, PartState::Asked | PartState::Ready(_)) => {
             part.close();

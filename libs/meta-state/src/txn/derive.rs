@@ -8,7 +8,7 @@ use crate::{
 };
 use fusefs_types::{
     FileKind, FsError, FsResult, Ino, Name, RangeKey,
-    ops::{Create, Link, NewNode, Recall, Rename, RenameMode, Unlink, Write, WriteReply},
+    ops::{Create, Link, NewNode, Rename, RenameMode, Unlink, Untrash, Write, WriteReply},
     txn::TxnPart,
 };
 
@@ -26,7 +26,7 @@ pub(crate) fn parts(p: &Partition, write: &Write, spill_to: Option<RangeKey>) ->
     match write {
         Write::Create(x) => create(p, x, spill_to),
         Write::Link(x) => Ok(Derived::Parts(link(x))),
-        Write::Recall(x) => recall(x),
+        Write::Untrash(x) => untrash(x),
         Write::Unlink(x) => unlink(p, x),
         Write::Rename(x) => rename(p, x),
         Write::Supersede(x) => super::supersede::parts(p, x).map(Derived::Parts),
@@ -42,7 +42,7 @@ fn create(p: &Partition, x: &Create, spill_to: Option<RangeKey>) -> FsResult<Der
     let masked = if default_acl.is_empty() { 0 } else { x.masked & 0o777 };
     let (mode, gid) = inherit(&parent, is_directory, x.mode | masked, x.gid);
     let (uid, project, depth) = (x.uid, parent.project, parent.depth.saturating_add(1));
-    // Another type than a directory's comes with the answer of the other part.
+    // A type other than directory comes with the reply of the other part.
     let (kind, make) = if is_directory {
         (
             FileKind::Directory,
@@ -57,7 +57,7 @@ fn create(p: &Partition, x: &Create, spill_to: Option<RangeKey>) -> FsResult<Der
 
 fn link(x: &Link) -> Vec<TxnPart> {
     vec![
-        // The type comes with AddLink's answer, before the commit; it is never a directory.
+        // The type comes with AddLink's reply, before the commit; it is never a directory.
         TxnPart::Insert {
             parent: x.parent,
             name: x.name.clone(),
@@ -69,12 +69,12 @@ fn link(x: &Link) -> Vec<TxnPart> {
     ]
 }
 
-fn recall(x: &Recall) -> FsResult<Derived> {
+fn untrash(x: &Untrash) -> FsResult<Derived> {
     let Some((parent, name)) = x.to.clone() else { return Err(FsError::Invalid) };
     let (child, kind) = (x.id.ino, FileKind::Regular); // the type comes as with a link
     Ok(Derived::Parts(vec![
         TxnPart::Insert { parent, name, child, kind, replace: false },
-        TxnPart::Recall { id: x.id, uid: x.uid, parent },
+        TxnPart::Untrash { id: x.id, uid: x.uid, parent },
     ]))
 }
 
@@ -125,7 +125,7 @@ fn rename(p: &Partition, x: &Rename) -> FsResult<Derived> {
         RenameMode::Whiteout { uid, gid, .. } => {
             TxnPart::Whiteout { parent: x.parent, name: x.name.clone(), child, kind, uid, gid }
         }
-        // What the name gets, and its type, come with the answer of the other part.
+        // What the name gets, and its type, come with the reply of the other part.
         RenameMode::Exchange => {
             TxnPart::Exchange { parent: x.parent, name: x.name.clone(), had: child, child: Ino(0), kind }
         }

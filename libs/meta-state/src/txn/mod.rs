@@ -74,23 +74,23 @@ impl Partition {
     /// The part of [`Partition::txn_work`] that belongs to no transaction.
     pub fn sorting_work(&self) -> Vec<Work> {
         let mut out = Vec::new();
-        let QuotaWork { here, strays, lent } = quota::work(self);
+        let QuotaWork { here, strays, delegated } = quota::work(self);
         out.extend(strays.into_iter().map(Work::Enlist));
         out.extend((here || self.uncounted().is_some()).then_some(Work::Sort));
-        out.extend((!lent.is_empty()).then_some(Work::CallBack(lent)));
+        out.extend((!delegated.is_empty()).then_some(Work::Recall(delegated)));
         out
     }
     /// Running transactions and held locks: both 0 at rest.
     pub fn txn_counts(&self) -> (u64, u64) {
         (self.t.txns.len(), self.t.locks.len())
     }
-    /// Commands answered with a stored reply since this replica was opened.
+    /// Commands that got a stored reply since this replica was opened.
     pub fn repeated(&self) -> u64 {
         self.repeated
     }
-    /// Plants bugs.
+    /// Injects bugs.
     #[doc(hidden)]
-    pub fn plant(&mut self, faults: Faults) {
+    pub fn inject(&mut self, faults: Faults) {
         self.faults = faults.into();
     }
 }

@@ -16,7 +16,7 @@ use fusefs_types::{
     txn::{PartReply, TxnId, TxnMessage, TxnPart, TxnStep},
 };
 
-/// Executes a message. The part's row answers every repetition. Errors that are remembered: whatever prepare finds
+/// Executes a message. The part's row serves every repetition. Errors that are remembered: whatever prepare finds
 /// wrong. Not remembered: WrongRange (send it to the new owner), TooOld (below the coordinator's floor).
 pub(crate) fn step(p: &mut Partition, cx: &mut Cx, msg: &TxnMessage) -> FsResult<PartReply> {
     raise_floor(p, msg)?;
@@ -81,7 +81,7 @@ fn floor_key(coordinator: PartitionId) -> ParticipantKey {
 /// Forgets what lies below the coordinator's floor. TooOld when the message itself does.
 fn raise_floor(p: &mut Partition, msg: &TxnMessage) -> FsResult<()> {
     if p.faults.ignore_floor {
-        // The planted bug: rows go at the floor, but messages below it are taken.
+        // The injected bug: rows go at the floor, but messages below it are taken.
         forget(p, msg.txn.coordinator, msg.floor);
         return Ok(());
     }
@@ -173,7 +173,7 @@ fn validate(p: &mut Partition, cx: &mut Cx, part: &TxnPart) -> FsResult<PartRepl
             reply.attr = Some(dir.attr(*ino));
         }
         TxnPart::Moved { ino, .. } => reply.attr = Some(named(p, *ino)?.attr(*ino)),
-        TxnPart::Recall { id, uid, .. } => reply.attr = Some(p.can_recall(*id, *uid)?.attr(id.ino)),
+        TxnPart::Untrash { id, uid, .. } => reply.attr = Some(p.can_untrash(*id, *uid)?.attr(id.ino)),
     }
     Ok(reply)
 }
@@ -303,7 +303,7 @@ pub(crate) fn commit(
         TxnPart::AddLink { ino } => Some(p.add_link(cx, *ino)?),
         TxnPart::DropLink { ino } | TxnPart::RemoveDirectory { ino } => Some(p.drop_link(cx, *ino, None)?),
         TxnPart::Discard { ino, parent, name, .. } => Some(p.drop_link(cx, *ino, Some((*parent, name)))?),
-        TxnPart::Recall { id, parent, .. } => Some(p.recall(cx, *id, *parent)?),
+        TxnPart::Untrash { id, parent, .. } => Some(p.untrash(cx, *id, *parent)?),
         TxnPart::Moved { ino, parent } => Some(p.moved(cx, *ino, *parent)?),
     };
     locks::release(p, txn, part);

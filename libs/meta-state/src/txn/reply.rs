@@ -1,4 +1,4 @@
-//! What the answers of the parts add up to.
+//! Combines the replies of a transaction's parts.
 
 use crate::record::TxnRecord;
 use fusefs_types::{
@@ -7,12 +7,12 @@ use fusefs_types::{
     txn::{PartReply, TxnPart},
 };
 
-fn answer(r: &TxnRecord, wanted: impl Fn(&TxnPart) -> bool) -> Option<&PartReply> {
+fn part_reply(r: &TxnRecord, wanted: impl Fn(&TxnPart) -> bool) -> Option<&PartReply> {
     r.parts.iter().find(|(part, _)| wanted(part)).and_then(|(_, state)| state.reply())
 }
 
 fn attr(r: &TxnRecord, wanted: impl Fn(&TxnPart) -> bool) -> FsResult<Attr> {
-    answer(r, wanted).and_then(|reply| reply.attr).ok_or(FsError::Io)
+    part_reply(r, wanted).and_then(|reply| reply.attr).ok_or(FsError::Io)
 }
 
 fn is_maker(part: &TxnPart) -> bool {
@@ -22,8 +22,8 @@ fn is_maker(part: &TxnPart) -> bool {
 /// At the decision: the insert learns the number of a new inode and the type of an inode that it names, and the
 /// source's part of an exchange what the other name has.
 pub(crate) fn complete(r: &mut TxnRecord) {
-    let known = attr(r, |part| is_maker(part) || matches!(part, TxnPart::AddLink { .. } | TxnPart::Recall { .. }));
-    let other = answer(r, |part| matches!(part, TxnPart::Exchange { had: Ino(0), .. })).and_then(|r| r.existing);
+    let known = attr(r, |part| is_maker(part) || matches!(part, TxnPart::AddLink { .. } | TxnPart::Untrash { .. }));
+    let other = part_reply(r, |part| matches!(part, TxnPart::Exchange { had: Ino(0), .. })).and_then(|r| r.existing);
     for (part, _) in &mut r.parts {
         match (part, known, other) {
             (TxnPart::Insert { child, kind, .. } | TxnPart::Exchange { child, kind, .. }, Ok(attr), _) => {
@@ -40,7 +40,7 @@ fn is_target(part: &TxnPart) -> bool {
     matches!(part, TxnPart::Insert { .. } | TxnPart::Exchange { had: Ino(0), .. })
 }
 
-/// Reply of a committed transaction. Io only if an answer is missing (a damaged record).
+/// Reply of a committed transaction. Io only if a part's reply is missing (a damaged record).
 pub(crate) fn build(r: &TxnRecord) -> FsResult<WriteReply> {
     let insert = |part: &TxnPart| matches!(part, TxnPart::Insert { .. });
     let remove = |part: &TxnPart| matches!(part, TxnPart::Remove { .. });
@@ -48,8 +48,8 @@ pub(crate) fn build(r: &TxnRecord) -> FsResult<WriteReply> {
         Write::Create(_) => {
             Ok(WriteReply::Created { attr: attr(r, is_maker)?, existed: false, parent: attr(r, insert)? })
         }
-        Write::Link(_) | Write::Recall(_) => Ok(WriteReply::Linked {
-            attr: attr(r, |part| matches!(part, TxnPart::AddLink { .. } | TxnPart::Recall { .. }))?,
+        Write::Link(_) | Write::Untrash(_) => Ok(WriteReply::Linked {
+            attr: attr(r, |part| matches!(part, TxnPart::AddLink { .. } | TxnPart::Untrash { .. }))?,
             parent: attr(r, insert)?,
         }),
         Write::Supersede(_) => attr(r, is_maker).map(WriteReply::Attr),
@@ -61,7 +61,7 @@ pub(crate) fn build(r: &TxnRecord) -> FsResult<WriteReply> {
             Ok(WriteReply::Unlinked { ino: gone.ino, nlink: gone.nlink, parent: attr(r, remove)? })
         }
         Write::Rename(x) => {
-            let replaced = answer(r, is_target).and_then(|reply| reply.existing).map(|(ino, _)| ino);
+            let replaced = part_reply(r, is_target).and_then(|reply| reply.existing).map(|(ino, _)| ino);
             let ino = moved(r)?;
             if !matches!(x.mode, RenameMode::Whiteout { .. }) {
                 return Ok(WriteReply::Renamed { ino, replaced });

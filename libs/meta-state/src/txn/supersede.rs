@@ -31,6 +31,9 @@ pub(super) fn commit(p: &mut Partition, cx: &mut Cx, ino: Ino, new: Option<(Ino,
         p.t.xattrs.put(&XattrKey { ino: new, ..key }, &value);
         inode.xattrs += 1;
     }
+    if old.xattr_bytes > 0 {
+        p.set_xattr_bytes(&mut inode, p.count_xattr_bytes(new));
+    }
     p.fill_external(cx, new, &mut inode, file);
     Ok(inode.attr(new))
 }

@@ -1,7 +1,7 @@
 //! What a leader must do. Derived from durable records: any leader of any term derives the same, and everything is
 //! idempotent.
 
-use crate::{Partition, delegate::Lent, ops::quota::Stray};
+use crate::{Partition, delegate::DelegatedDir, ops::quota::Stray};
 use fusefs_types::{
     Hlc, Ino, ObjectId,
     txn::{TxnId, TxnMessage},
@@ -10,8 +10,8 @@ use fusefs_types::{
 /// One thing to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// Send to the owner of `route()` as `Internal::Txn`. Propose the answer to Prepare and Execute here as
-    /// `TxnPrepared` if it is Ok, an errno-like error (code below 1000) or Conflict; the answer to Commit and Abort as
+    /// Send to the owner of `route()` as `Internal::Txn`. Propose the reply to Prepare and Execute here as
+    /// `TxnPrepared` if it is Ok, an errno-like error (code below 1000) or Conflict; the reply to Commit and Abort as
     /// `TxnFinished` if it is Ok. On everything else (WrongRange, NotLeader, Unavailable ...) send again later; TooOld
     /// needs nothing.
     SendTxn(TxnMessage),
@@ -26,7 +26,7 @@ pub enum Work {
     /// Propose `Quota(Sort)`.
     Sort,
     /// Ask for the attributes of the inode. If [`Partition::is_stray`] still holds, as a linearizable read of this
-    /// partition says afterwards, send [`Stray::message`] to the inode's owner, and when it answers Ok, propose
+    /// partition says afterwards, send [`Stray::message`] to the inode's owner, and when it replies Ok, propose
     /// [`Stray::sorted`]. An inode that is gone needs no message.
     Enlist(Stray),
     /// Propose `ClearCovers`.
@@ -35,7 +35,7 @@ pub enum Work {
     /// death, at most `gc::DELETE_BATCH`.
     DeleteObjects(Vec<(ObjectId, Hlc)>),
     /// Ask the delegates to return these directories: other work waits for that.
-    CallBack(Vec<Lent>),
+    Recall(Vec<DelegatedDir>),
 }
 
 impl Partition {

@@ -2,12 +2,11 @@
 
 use crate::{snapshot::round_trip, util::*};
 use bytes::Bytes;
-use fusefs_meta_state::{InternalReply, LEVEL, PartitionConfig, Work, level_of};
+use fusefs_meta_state::{InternalReply, LEVEL, PartitionConfig, Work};
 use fusefs_types::{
     FileKind, FsError, FsResult, Ino, KeyRange, PartitionId, Time,
     acl::AclKind,
     attr::inode_flags::{APPEND, IMMUTABLE, NODUMP, change},
-    command::Body,
     ops::*,
     quota::QuotaStep,
     txn::Internal,
@@ -115,7 +114,6 @@ fn a_directory_that_is_made_in_another_partition_gets_the_list_too() {
     let work = r.p.txn_work();
     let [Work::SendTxn(message)] = &work[..] else { panic!("{work:?}") };
     let (txn, part, step) = (message.txn, message.part, Internal::Txn(message.clone()));
-    assert_eq!(level_of(&Body::Internal(step.clone())), 5, "earlier versions would make it without the list");
     let Ok(InternalReply::Part(reply)) = other.internal(step) else { panic!("not executed") };
     let made = reply.attr.unwrap();
     assert_eq!((made.mode, get(&other, made.ino, AclKind::Access)), (0o775, Some(shared(0o775))));
@@ -124,20 +122,15 @@ fn a_directory_that_is_made_in_another_partition_gets_the_list_too() {
     assert_eq!((r.lookup(ROOT, "d"), r.p.txn_counts()), (Some(made.ino), (0, 0)));
 }
 
-/// Replicas of earlier versions refuse lists. All must answer the same.
+/// Old logs have such refusals.
 /// Checks: SEMANTICS permissions.
 #[test]
-fn there_are_no_lists_and_flags_below_feature_level_5() {
+fn there_are_no_lists_below_feature_level_5() {
     let mut r = Rig::new();
     r.internal(Internal::SetLevel { level: 4 }).unwrap();
     assert_eq!(err(set(&mut r, ROOT, AclKind::Access, value(&SHARED))), FsError::NotSupported);
     let remove = Write::RemoveXattr(RemoveXattr { ino: ROOT, name: name_of(AclKind::Access) });
     assert_eq!(err(r.write(remove)), FsError::NotSupported);
-    let levels = [None, Some(0)].map(|flags| {
-        let write = Write::SetAttr(SetAttr { ino: ROOT, flags, ..SetAttr::default() });
-        level_of(&Body::Client(r.caller(), write))
-    });
-    assert_eq!(levels, [1, 5]);
 }
 
 /// Checks: SEMANTICS permissions.
@@ -189,7 +182,7 @@ fn what_is_immutable_stays_and_what_only_grows_loses_nothing() {
         assert_eq!(allowed, [expected; 4], "{flags:x}");
         // A client has told an application that it has these bytes.
         r.commit(f, 0, vec![inline(0, b"acknowledged")]).unwrap();
-        r.write(Write::Append(Append { answered: true, ..append(f) })).unwrap();
+        r.write(Write::Append(Append { acknowledged: true, ..append(f) })).unwrap();
     }
     flag(&mut r, d, 0);
     flag(&mut r, f, 0);

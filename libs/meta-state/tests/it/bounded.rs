@@ -137,10 +137,19 @@ fn an_orphan_with_covers_is_freed_in_batches() {
 
 fn lock(ino: Ino, start: u64) -> Write {
     let owner = LockOwner { space: LockSpace::Posix, id: 1 };
-    Write::SetLock(SetLock { ino, owner, start, end: start, op: LockOp::Write, wait: false, pid: 1 })
+    Write::SetLock(SetLock {
+        ino,
+        owner,
+        start,
+        end: start,
+        op: LockOp::Write,
+        wait: false,
+        pid: 1,
+        memory: Default::default(),
+    })
 }
 
-/// One session with thousands of locks, answers about orphans and stored replies ends in steps. It is ended from the
+/// One session with thousands of locks, replies about orphans and stored replies ends in steps. It is ended from the
 /// first step on, and a restart in between changes nothing.
 #[test]
 fn a_session_that_leaves_much_behind_ends_in_steps() {

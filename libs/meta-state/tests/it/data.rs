@@ -2,7 +2,7 @@
 
 use crate::util::*;
 use bytes::Bytes;
-use fusefs_meta_state::{CommandOutcome, level_of_write};
+use fusefs_meta_state::CommandOutcome;
 use fusefs_types::{
     Extent, FsError, FsResult, Ino, SessionId, Source, Time, command::Body, limits, ops::*, txn::Internal,
 };
@@ -145,7 +145,6 @@ fn attributes_that_were_set_behind_the_bytes_come_last() {
         let mtime = Some(Time(i64::MAX));
         let file = CommitFile { ino: f, trunc_seq: 0, pieces: vec![], mtime, grow_to: 0, kill_priv: true, set };
         let write = Write::Commit(Commit { files: vec![file] });
-        assert_eq!(level_of_write(&write), if set.is_some() { 6 } else { 1 }, "earlier versions would leave them out");
         match r.write(write).unwrap() {
             WriteReply::Committed(a) => a[0],
             other => panic!("{other:?}"),
@@ -216,8 +215,8 @@ fn appends_get_offsets() {
     r.clean();
 }
 
-/// The client was killed between the append and its answer: the next one sends the same request with its bytes in
-/// another object, or inline, and must get the same answer.
+/// The client was killed between the append and its reply: the next one sends the same request with its bytes in
+/// another object, or inline, and must get the same reply.
 /// Checks: PROTOCOL 15.
 #[test]
 fn a_repeated_append_may_bring_its_bytes_in_another_shape() {
@@ -240,11 +239,11 @@ fn a_repeated_append_may_bring_its_bytes_in_another_shape() {
 }
 
 #[test]
-fn an_append_that_was_answered_before_has_the_time_of_its_write() {
+fn an_append_that_was_acknowledged_before_has_the_time_of_its_write() {
     let mut r = Rig::new();
     let f = r.file(ROOT, "f");
     let append = |r: &mut Rig, mtime| {
-        let x = Append { answered: true, mtime, ..Append::new(f, vec![inline(0, b"abc")], 3) };
+        let x = Append { acknowledged: true, mtime, ..Append::new(f, vec![inline(0, b"abc")], 3) };
         match r.write(Write::Append(x)) {
             Ok(WriteReply::Appended { attr, .. }) => (attr.mtime, attr.ctime),
             other => panic!("{other:?}"),
@@ -271,7 +270,7 @@ fn appends_from_before_a_file_was_emptied_are_dropped() {
     r.internal(Internal::SetLevel { level: 5 }).unwrap();
     let f = r.file(ROOT, "f");
     let append = |r: &mut Rig, trunc_seq, object| {
-        let x = Append { answered: true, trunc_seq, ..Append::new(f, vec![piece(0, 50, object, 0)], 50) };
+        let x = Append { acknowledged: true, trunc_seq, ..Append::new(f, vec![piece(0, 50, object, 0)], 50) };
         match r.write(Write::Append(x)) {
             Ok(WriteReply::Appended { offset, attr }) => (offset, attr.size),
             other => panic!("{other:?}"),
@@ -290,13 +289,13 @@ fn appends_from_before_a_file_was_emptied_are_dropped() {
 }
 
 #[test]
-fn a_strangers_append_clears_set_uid() {
+fn another_users_append_clears_set_uid() {
     let mut r = Rig::new();
     r.internal(Internal::SetLevel { level: 5 }).unwrap();
     let f = r.file(ROOT, "f");
     r.write(Write::SetAttr(SetAttr { ino: f, mode: Some(0o6777), ..SetAttr::default() })).unwrap();
     for (kill_priv, mode) in [(false, 0o6777), (true, 0o777)] {
-        let x = Append { answered: true, kill_priv, ..Append::new(f, vec![inline(0, b"x")], 1) };
+        let x = Append { acknowledged: true, kill_priv, ..Append::new(f, vec![inline(0, b"x")], 1) };
         r.write(Write::Append(x)).unwrap();
         assert_eq!(r.attr(f).mode, mode);
     }
@@ -462,6 +461,5 @@ fn a_reservation_is_bounded_in_its_work_and_in_its_bytes() {
     assert_eq!(reserve(&mut r, g, 0, limits::FILE_SIZE_MAX, false), Err(FsError::NoSpace));
     assert_eq!(reserve(&mut r, g, 1, limits::FILE_SIZE_MAX, true), Err(FsError::FileTooBig));
     assert_eq!(reserve(&mut r, ROOT, 0, 1, false), Err(FsError::IsDirectory));
-    assert_eq!(level_of_write(&Write::Reserve(Reserve { ino: g, offset: 0, len: 1, keep_size: false })), 8);
     r.clean();
 }

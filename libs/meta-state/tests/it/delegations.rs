@@ -1,39 +1,24 @@
-//! Directories that a session has for itself: what its client answers there by itself, compared with the partition.
+//! Delegated directories: compares the client's local replies there with those of the partition.
 
 use crate::{acl, tentative::try_and_take_back, util::*};
 use bytes::Bytes;
-use fusefs_meta_state::{Asked, CommandOutcome, LEVEL, LogPos, Partition, Shadow, level_of};
+use fusefs_meta_state::{CommandOutcome, LEVEL, LogPos, Partition, Shadow};
 use fusefs_types::{
     FileKind, FsError, FsResult, Hlc, Ino, Time,
     acl::AclKind,
-    answered::{AnsweredBatch, AnsweredBody, AnsweredOp},
     attr::inode_flags,
     command::{Body, Command},
     ids::{MountId, OpId, Origin},
     name::{cookie, name_hash},
     ops::*,
     txn::Internal,
+    write_behind::{WriteBehindBatch, WriteBehindBody, WriteBehindOp},
 };
 use proptest::prelude::*;
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
 };
-
-/// Metanodes of earlier versions may have replicas of such a group.
-#[test]
-fn below_its_level_a_group_gives_no_delegation_and_takes_no_answered_operation() {
-    let mut r = Rig::new();
-    let dir = r.mkdir(ROOT, "d");
-    let ask = Write::Delegate(Delegate { dir, known: 0 });
-    let batch = AnsweredBatch { session: SESSION, token: token(), delegation: 1, first: 1, ops: vec![], ends: false };
-    let (asked, batch) = (Body::Client(r.caller(), ask.clone()), Body::Answered(batch));
-    let revoke = Body::Internal(Internal::Revoke { delegation: 1, term: 1 });
-    assert_eq!([&asked, &batch, &revoke].map(level_of), [DELEGATION_LEVEL; 3], "no leader logs them");
-    assert_eq!(r.apply(asked), CommandOutcome::Client(Err(FsError::NotSupported)));
-    assert_eq!(r.apply(batch), CommandOutcome::Answered(Err(FsError::NotSupported)));
-    assert_eq!(r.p.in_the_way(Asked::Write(&ask)), []);
-}
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 const XATTRS: [&str; 4] = ["user.a", "user.b", "security.capability", "system.posix_acl_access"];
@@ -63,7 +48,7 @@ fn write_at(ino: Ino, offset: u64, bytes: &[u8]) -> Write {
     Write::Commit(Commit { files: vec![file] })
 }
 
-/// The client reads all names in a directory that it has for itself now, a few at a time.
+/// The client reads all names in a directory that is now delegated to it, a few at a time.
 fn read_names(r: &Rig, shadow: &mut Shadow, given: &Delegated) {
     let (ino, mut after, mut is_end) = (given.attr.ino, 0, false);
     while !is_end {
@@ -92,14 +77,14 @@ fn set_default(r: &mut Rig, ino: Ino) {
     let _ = r.write(Write::SetXattr(SetXattr { ino, name, value, mode, kill_set_gid: false })); // it may be immutable
 }
 
-/// A partition, and a client that has some directories of it for itself.
+/// A partition, and a client to which some of its directories are delegated.
 struct Pair {
     r: Rig,
     shadow: Shadow,
     delegation: u64,
-    /// Place of the first operation that the partition has not heard of.
+    /// Sequence number of the first operation that the partition has not received.
     first: u64,
-    pending: Vec<AnsweredOp>,
+    pending: Vec<WriteBehindOp>,
     /// All that were ever there. The first one is nobody's at first.
     dirs: Vec<Ino>,
     files: Vec<Ino>,
@@ -120,22 +105,22 @@ impl Pair {
     fn new(levels: (u32, u32), is_old: bool) -> Pair {
         let mut r = Rig::new();
         r.internal(Internal::SetLevel { level: levels.0 }).unwrap();
-        let top = r.mkdir(ROOT, "top");
-        let above = r.mkdir(top, "above");
+        let root_dir = r.mkdir(ROOT, "top");
+        let above = r.mkdir(root_dir, "above");
         let dir = r.mkdir(above, "dir");
         let (mut dirs, mut files) = (vec![above, dir], Vec::new());
         if is_old {
             files.extend([r.file(dir, NAMES[0]), r.file(dir, NAMES[1])]);
-            r.link(files[1], top, "elsewhere").unwrap();
+            r.link(files[1], root_dir, "elsewhere").unwrap();
             dirs.push(r.mkdir(dir, NAMES[2]));
         }
         let given = delegate(&mut r, dir, 0);
         r.internal(Internal::SetLevel { level: levels.1 }).unwrap();
         let mut shadow = Shadow::new(config(), SESSION, &given);
         read_names(&r, &mut shadow, &given);
-        let Delegated { delegation, mark, .. } = given;
+        let Delegated { delegation, watermark, .. } = given;
         let (pending, changed) = Default::default();
-        let (first, objects, one_level, flagged) = (mark + 1, 0, levels.0 == levels.1, false);
+        let (first, objects, one_level, flagged) = (watermark + 1, 0, levels.0 == levels.1, false);
         Pair { r, shadow, delegation, first, pending, dirs, files, objects, one_level, changed, flagged }
     }
     /// The client gets a directory that is there.
@@ -153,19 +138,19 @@ impl Pair {
         self.r.clock += 1000;
         Hlc(self.r.clock)
     }
-    fn batch(&self, ends: bool) -> AnsweredBatch {
+    fn batch(&self, ends: bool) -> WriteBehindBatch {
         let (delegation, first, ops) = (self.delegation, self.first, self.pending.clone());
-        AnsweredBatch { session: SESSION, token: token(), delegation, first, ops, ends }
+        WriteBehindBatch { session: SESSION, token: token(), delegation, first, ops, ends }
     }
-    /// The partition hears of everything that is pending.
+    /// The partition receives everything that is pending.
     fn flush(&mut self) {
         let batch = self.batch(false);
-        let CommandOutcome::Answered(Ok(answer)) = self.r.apply(Body::Answered(batch)) else { panic!("refused") };
+        let CommandOutcome::WriteBehind(Ok(reply)) = self.r.apply(Body::WriteBehind(batch)) else { panic!("refused") };
         self.first += self.pending.len() as u64;
-        let seen = (answer.mark + 1, answer.over, answer.refused, answer.waits, answer.differs);
+        let seen = (reply.watermark + 1, reply.over, reply.refused, reply.waits, reply.differs);
         assert_eq!(seen, (self.first, None, None, false, 0), "{:?}", self.pending);
         self.pending.clear();
-        self.shadow.numbers(&answer.numbers);
+        self.shadow.numbers(&reply.numbers);
         for (ino, version) in &mut self.changed {
             if let Ok(inode) = self.r.p.inode(*ino) {
                 assert!(inode.change >= *version, "the versions of {ino} go back");
@@ -177,14 +162,14 @@ impl Pair {
     fn later(&self) -> Partition {
         let mut p = self.r.p.clone();
         let stamp = self.pending.last().map_or(p.last(), |op| op.told);
-        let command = Command { stamp, level: 1, body: Body::Answered(self.batch(true)) };
+        let command = Command { stamp, level: 1, body: Body::WriteBehind(self.batch(true)) };
         let outcome = p.apply(LogPos { term: 1, index: self.r.index + 1, n: 3 }, &command).outcome;
-        let CommandOutcome::Answered(Ok(answer)) = outcome else { panic!("{outcome:?}") };
-        let heard = (answer.mark + 1, answer.refused, answer.differs);
+        let CommandOutcome::WriteBehind(Ok(reply)) = outcome else { panic!("{outcome:?}") };
+        let heard = (reply.watermark + 1, reply.refused, reply.differs);
         assert_eq!(heard, (self.first + self.pending.len() as u64, None, 0), "{:?}", self.pending);
         p
     }
-    /// What the partition would answer if it had the directories for itself.
+    /// What the partition would reply if the directories were not delegated.
     fn ordinary(&self, stamp: Hlc, write: &Write) -> FsResult<WriteReply> {
         let op = OpId { mount: MountId(2), origin: Origin::Fuse, number: 1, step: 0 };
         let caller = Caller { session: SESSION, token: token(), op, acks: vec![] };
@@ -198,34 +183,34 @@ impl Pair {
     fn write(&mut self, write: &Write) -> bool {
         let told = self.now();
         try_and_take_back(&mut self.shadow, told, write, &self.dirs, &NAMES);
-        let Some(answer) = self.shadow.answer(told, write) else { return false };
+        let Some(reply) = self.shadow.reply(told, write) else { return false };
         if self.one_level {
             let wanted = self.ordinary(told, write);
             // What others have forbidden a moment ago comes too late.
             if !self.flagged || wanted != Err(FsError::NotPermitted) {
-                assert_eq!(numberless(&answer.result), numberless(&wanted), "{write:?}");
+                assert_eq!(numberless(&reply.result), numberless(&wanted), "{write:?}");
             }
         }
-        if let Ok(WriteReply::Created { attr, .. }) = &answer.result {
+        if let Ok(WriteReply::Created { attr, .. }) = &reply.result {
             let known = if attr.kind == FileKind::Directory { &mut self.dirs } else { &mut self.files };
             known.push(attr.ino);
         }
-        self.pending.extend(answer.op);
-        self.shadow = answer.after;
+        self.pending.extend(reply.op);
+        self.shadow = reply.after;
         if self.pending.len() > 12 {
             self.flush();
         }
         true
     }
     fn read(&self, read: &Read) {
-        if let Some(answer) = self.shadow.read(SESSION, read) {
+        if let Some(reply) = self.shadow.read(SESSION, read) {
             let mut wanted = self.later().read(SESSION, read);
-            if matches!(answer, Ok(ReadReply::Entry { attr: None, .. }))
+            if matches!(reply, Ok(ReadReply::Entry { attr: None, .. }))
                 && let Ok(ReadReply::Entry { attr, .. }) = &mut wanted
             {
                 *attr = None; // the client asks for it by number
             }
-            assert_eq!(answer, wanted, "{read:?}");
+            assert_eq!(reply, wanted, "{read:?}");
         }
     }
     /// Whether the shadow has the inode.
@@ -246,11 +231,12 @@ impl Pair {
         };
         result.iter().for_each(|attr| self.shadow.learn(attr));
     }
-    /// Others change a file that they can find, and the client does not hear of it.
+    /// Others change a file that they can find, and the client does not learn of it.
     fn others_change(&mut self, ino: Ino, x: u8) {
         let Ok(inode) = self.r.p.inode(ino) else { return };
         // Nor do they find a file of the client's that it has changed and removed, while both are pending.
-        let is_pending = |op: &AnsweredOp| matches!(&op.body, AnsweredBody::Write(w) if w.inodes().contains(&ino));
+        let is_pending =
+            |op: &WriteBehindOp| matches!(&op.body, WriteBehindBody::Write(w) if w.inodes().contains(&ino));
         if inode.is_dir() || self.knows(ino) || self.pending.iter().any(is_pending) {
             return;
         }
@@ -274,12 +260,12 @@ impl Pair {
             return self.take(dir);
         }
         let told = self.now();
-        self.pending.push(AnsweredOp {
+        self.pending.push(WriteBehindOp {
             told,
             makes: Ino(0),
             print: 0,
             found: Vec::new(),
-            body: AnsweredBody::Return(dir),
+            body: WriteBehindBody::Return(dir),
         });
         self.shadow.forget(dir);
         self.flush();
@@ -359,7 +345,7 @@ impl Pair {
             _ => write_at(ino, size, &bytes),
         }
     }
-    fn question(&self, kind: u8, x: [u8; 5]) -> Read {
+    fn query(&self, kind: u8, x: [u8; 5]) -> Read {
         let (dir, s, ino) = self.pick(x);
         let (named, write) = (Some((dir, name(s))), x[3].is_multiple_of(2));
         match kind % 8 {
@@ -380,13 +366,13 @@ impl Pair {
             1 => self.return_dir(dir, x[4]),
             2 => self.change_there(ino, x[4]),
             3 => self.others_change(ino, x[4]),
-            4..=6 => self.read(&self.question(kind, x)),
+            4..=6 => self.read(&self.query(kind, x)),
             _ => _ = self.write(&self.mutation(kind, x)),
         }
     }
 }
 
-/// A new inode has another number if the partition makes it for itself.
+/// A new inode has another number if the partition itself makes it.
 fn numberless(result: &FsResult<WriteReply>) -> FsResult<WriteReply> {
     let mut result = result.clone();
     match &mut result {
@@ -398,9 +384,9 @@ fn numberless(result: &FsResult<WriteReply>) -> FsResult<WriteReply> {
     result
 }
 
-/// Levels that a group can have when a delegation begins, and later.
+/// Levels that releases have had when a delegation begins, and later.
 fn levels() -> Vec<(u32, u32)> {
-    let all = || (0..=LEVEL).filter(|level| *level >= DELEGATION_LEVEL);
+    let all = || [9, 13, 15].into_iter().chain(FLOOR_LEVEL..=LEVEL);
     all().flat_map(|given| all().filter(move |later| *later >= given).map(move |later| (given, later))).collect()
 }
 
@@ -481,37 +467,37 @@ fn what_a_client_does_not_know_is_no_error() {
         DirEntry { name: name(s), ino: Ino(ino), kind, cookie, attr: None }
     };
     let numbers = vec![(900, 901)];
-    let given = Delegated { attr: r.attr(dir), depth: 3, delegation: 5, mark: 0, level: LEVEL, numbers };
+    let given = Delegated { attr: r.attr(dir), depth: 3, delegation: 5, watermark: 0, level: LEVEL, numbers };
     let mut shadow = Shadow::new(config(), SESSION, &given);
-    let answer = |shadow: &Shadow, write: Write| shadow.answer(Hlc(1 << 40), &write).map(|a| a.result.err());
+    let reply = |shadow: &Shadow, write: Write| shadow.reply(Hlc(1 << 40), &write).map(|a| a.result.err());
     let file = |s: &str, exclusive: bool| create(dir, s, NewNode::File, exclusive);
-    assert_eq!(answer(&shadow, file("a", true)), None, "no directory");
+    assert_eq!(reply(&shadow, file("a", true)), None, "no directory");
     assert!(shadow.read(SESSION, &Read::GetAttr { ino: ROOT }).is_none(), "no root");
     shadow.list(dir, &[entry("a", 800, FileKind::Regular), entry("s", 801, FileKind::Directory)]);
     assert!(shadow.read(SESSION, &Read::GetAttr { ino: dir }).is_none(), "there may be more names");
     assert!(shadow.adopt(&given.attr, 3, &Bytes::new()));
 
-    assert_eq!(answer(&shadow, file("a", true)), Some(Some(FsError::Exists)));
-    assert_eq!(answer(&shadow, file("a", false)), None, "the partition opens it");
-    assert_eq!(answer(&shadow, file("s", false)), Some(Some(FsError::IsDirectory)));
-    assert_eq!(answer(&shadow, unlink(dir, "a", false)), None, "its other names and its flags are not known");
-    assert_eq!(answer(&shadow, unlink(dir, "s", true)), None, "it may be empty");
-    assert_eq!(answer(&shadow, unlink(dir, "b", false)), Some(Some(FsError::NotFound)));
-    assert_eq!(answer(&shadow, rename((dir, "a"), (dir, "b"), RenameMode::Replace)), None);
-    assert_eq!(answer(&shadow, rename((dir, "s"), (ROOT, "s"), RenameMode::Replace)), None);
-    assert_eq!(answer(&shadow, Write::Link(Link { ino: Ino(800), parent: dir, name: name("b") })), None);
+    assert_eq!(reply(&shadow, file("a", true)), Some(Some(FsError::Exists)));
+    assert_eq!(reply(&shadow, file("a", false)), None, "the partition opens it");
+    assert_eq!(reply(&shadow, file("s", false)), Some(Some(FsError::IsDirectory)));
+    assert_eq!(reply(&shadow, unlink(dir, "a", false)), None, "its other names and its flags are not known");
+    assert_eq!(reply(&shadow, unlink(dir, "s", true)), None, "it may be empty");
+    assert_eq!(reply(&shadow, unlink(dir, "b", false)), Some(Some(FsError::NotFound)));
+    assert_eq!(reply(&shadow, rename((dir, "a"), (dir, "b"), RenameMode::Replace)), None);
+    assert_eq!(reply(&shadow, rename((dir, "s"), (ROOT, "s"), RenameMode::Replace)), None);
+    assert_eq!(reply(&shadow, Write::Link(Link { ino: Ino(800), parent: dir, name: name("b") })), None);
     let asked = |s: &str| match shadow.read(SESSION, &Read::Lookup { parent: dir, name: name(s), lease: false }) {
         Some(Ok(ReadReply::Entry { entry, attr: None, .. })) => entry.map(|(ino, _)| ino),
         other => panic!("{other:?}"),
     };
     assert_eq!((asked("a"), asked("b")), (Some(Ino(800)), None), "its attributes are the partition's");
 
-    let made = shadow.answer(Hlc(1 << 40), &file("b", true)).unwrap();
+    let made = shadow.reply(Hlc(1 << 40), &file("b", true)).unwrap();
     assert_eq!(made.op.unwrap().makes, Ino(900));
     let mut shadow = made.after;
-    assert_eq!(answer(&shadow, file("c", true)), None, "other numbers are left at the partition");
+    assert_eq!(reply(&shadow, file("c", true)), None, "other numbers are left at the partition");
     shadow.numbers(&[(900, 902)]);
-    let made = shadow.answer(Hlc(0), &file("c", true)).unwrap().op.unwrap();
+    let made = shadow.reply(Hlc(0), &file("c", true)).unwrap().op.unwrap();
     assert_eq!((made.makes, made.told), (Ino(901), Hlc((1 << 40) + 1)), "no number and no stamp comes twice");
     let open = Read::Open { ino: Ino(900), write: true, name: Some((dir, name("b"))), beyond: Some(Hlc(0)) };
     assert!(matches!(shadow.read(SESSION, &open), Some(Ok(ReadReply::Attr(_)))));
@@ -566,15 +552,15 @@ fn a_create_among_ten_thousand_names_copies_little() {
     let mut r = Rig::new();
     let dir = r.mkdir(ROOT, "d");
     let numbers = vec![(1000, 1 << 20)];
-    let given = Delegated { attr: r.attr(dir), depth: 3, delegation: 5, mark: 0, level: LEVEL, numbers };
+    let given = Delegated { attr: r.attr(dir), depth: 3, delegation: 5, watermark: 0, level: LEVEL, numbers };
     let mut shadow = Shadow::new(config(), SESSION, &given);
     assert!(shadow.adopt(&given.attr, given.depth, &Bytes::new()));
     let mut took = Vec::new();
     for n in 0..11_000 {
         let write = create(dir, &format!("file-{n}"), NewNode::File, true);
         let begun = Instant::now();
-        let answer = shadow.answer(Hlc(1 << 40), &write).unwrap();
-        shadow = answer.after; // and the one before goes
+        let reply = shadow.reply(Hlc(1 << 40), &write).unwrap();
+        shadow = reply.after; // and the one before goes
         took.push(begun.elapsed());
     }
     let median = |times: &mut [Duration]| {
@@ -632,10 +618,10 @@ fn a_name_that_a_flag_keeps_is_left_to_the_partition() {
     let mut shadow = Shadow::new(config(), SESSION, &given);
     read_names(&r, &mut shadow, &given);
     shadow.learn(&set(&mut r, files[1]));
-    assert!(shadow.try_answer(Hlc(1 << 40), &unlink(dir, NAMES[2], false)).is_some());
+    assert!(shadow.try_reply(Hlc(1 << 40), &unlink(dir, NAMES[2], false)).is_some());
     shadow.heed(&set(&mut r, files[2]));
     shadow.take_back(); // the flag outlasts an operation that the journal refuses
-    let alone = NAMES.map(|s| shadow.answer(Hlc(1 << 40), &unlink(dir, s, false)).is_some());
+    let alone = NAMES.map(|s| shadow.reply(Hlc(1 << 40), &unlink(dir, s, false)).is_some());
     assert_eq!(alone, [false, false, false, true], "it was there, this client has set it, another one has");
 
     let other = r.mkdir(ROOT, "e");
@@ -643,7 +629,7 @@ fn a_name_that_a_flag_keeps_is_left_to_the_partition() {
     set(&mut r, files[3]);
     let given = delegate(&mut r, other, given.delegation);
     read_names(&r, &mut shadow, &given);
-    let alone = shadow.answer(Hlc(1 << 40), &unlink(dir, NAMES[3], false)).is_some();
+    let alone = shadow.reply(Hlc(1 << 40), &unlink(dir, NAMES[3], false)).is_some();
     assert!(!alone, "the client has seen the flag under another name");
 }
 
@@ -658,8 +644,8 @@ fn a_shadow_takes_no_directory_whose_default_list_it_does_not_have() {
     let mut shadow = Shadow::new(config(), SESSION, &given);
     for list in [Bytes::new(), Bytes::from(vec![0; 1000])] {
         assert!(!shadow.adopt(&given.attr, given.depth, &list));
-        assert!(shadow.answer(Hlc(1 << 40), &create(dir, "f", NewNode::File, true)).is_none());
+        assert!(shadow.reply(Hlc(1 << 40), &create(dir, "f", NewNode::File, true)).is_none());
     }
     read_names(&r, &mut shadow, &given);
-    assert!(shadow.answer(Hlc(1 << 40), &create(dir, "f", NewNode::File, true)).is_some());
+    assert!(shadow.reply(Hlc(1 << 40), &create(dir, "f", NewNode::File, true)).is_some());
 }

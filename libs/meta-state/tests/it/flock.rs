@@ -25,7 +25,7 @@ fn flock(id: u64) -> LockOwner {
 }
 
 fn ask(ino: Ino, owner: LockOwner, start: u64, end: u64, op: LockOp) -> SetLock {
-    SetLock { ino, owner, start, end, op, pid: owner.id as u32, wait: false }
+    SetLock { ino, owner, start, end, op, pid: owner.id as u32, wait: false, memory: Default::default() }
 }
 
 fn whole(ino: Ino, owner: LockOwner, op: LockOp) -> SetLock {

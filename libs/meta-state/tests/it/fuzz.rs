@@ -65,6 +65,7 @@ fn tables(bytes: &[u8]) {
         delegations,
         externals,
         copies,
+        shared_memory,
     } = Tables::default();
     record(&inodes, bytes);
     record(&dentries, bytes);
@@ -97,6 +98,7 @@ fn tables(bytes: &[u8]) {
     record(&delegations, bytes);
     record(&externals, bytes);
     record(&copies, bytes);
+    record(&shared_memory, bytes);
 }
 
 fn all(bytes: &[u8]) {

@@ -4,7 +4,7 @@ use crate::util::*;
 use fusefs_meta_state::{Faults, InternalReply, ops::copy_queue::Uncopied};
 use fusefs_types::{
     Extent, FsError, FsResult, Ino, Time,
-    external::{ExternalFile, ExternalObject, IMPORT_LEVEL},
+    external::{ExternalFile, ExternalObject},
     ops::*,
     txn::{Internal, PackedExtent},
 };
@@ -14,8 +14,8 @@ const SIZE: u64 = 200;
 
 fn rig(faults: Faults) -> Rig {
     let mut r = Rig::new();
-    r.internal(Internal::SetLevel { level: IMPORT_LEVEL }).unwrap();
-    r.p.plant(faults);
+    r.internal(Internal::SetLevel { level: fusefs_meta_state::LEVEL }).unwrap();
+    r.p.inject(faults);
     r
 }
 
@@ -39,7 +39,7 @@ fn refresh(r: &mut Rig, ino: Ino, term: u64) -> FsResult<WriteReply> {
     let (caller, write) =
         (r.caller(), Write::Supersede(Supersede { ino, entry, expected, by: Some(version("a", 2)), term }));
     match r.internal(Internal::TxnBegin { caller, write, spill_to: None })? {
-        InternalReply::Answer { result, .. } => result,
+        InternalReply::Reply { result, .. } => result,
         other => panic!("{other:?}"),
     }
 }
@@ -97,7 +97,7 @@ proptest! {
 
 /// Checks: PROTOCOL 105.
 #[test]
-fn no_external_object_is_ever_deleted_unless_a_bug_is_planted() {
+fn no_external_object_is_ever_deleted_unless_a_bug_is_injected() {
     for owns_externals in [false, true] {
         let mut r = rig(Faults { owns_externals, ..Faults::default() });
         let ino = import(&mut r, "a");
@@ -109,7 +109,7 @@ fn no_external_object_is_ever_deleted_unless_a_bug_is_planted() {
 
 /// Checks: PROTOCOL 107.
 #[test]
-fn a_refresh_discards_no_write_unless_a_bug_is_planted() {
+fn a_refresh_discards_no_write_unless_a_bug_is_injected() {
     let edits: [fn(&mut Rig, Ino) -> bool; 4] = [
         |r, ino| r.commit(ino, 0, vec![inline(9, b"mine")]).is_ok(),
         |r, ino| r.truncate(ino, 9).is_ok() && r.truncate(ino, SIZE).is_ok(),

@@ -28,7 +28,16 @@ impl Line {
         WantedLock { ino: self.f, session: SESSION, owner: process(id), start, end, write }
     }
     fn set(&mut self, w: &WantedLock, op: LockOp, wait: bool) -> bool {
-        let x = SetLock { ino: w.ino, owner: w.owner, start: w.start, end: w.end, op, pid: 1, wait };
+        let x = SetLock {
+            ino: w.ino,
+            owner: w.owner,
+            start: w.start,
+            end: w.end,
+            op,
+            pid: 1,
+            wait,
+            memory: Default::default(),
+        };
         matches!(self.r.write(Write::SetLock(x)), Ok(WriteReply::Locked { .. }))
     }
     /// A waiting attempt, as a leader serves it. None: an earlier call comes first.
@@ -143,7 +152,7 @@ fn a_writer_steps_aside_when_one_lock_does_not_go() {
 
 /// Checks: SEMANTICS deadlocks.
 #[test]
-fn a_circle_of_processes_ends_for_one_of_them() {
+fn a_cycle_of_processes_ends_for_one_of_them() {
     let mut l = Line::new();
     const N: u64 = 3;
     for id in 0..N {
@@ -173,7 +182,7 @@ fn a_circle_of_processes_ends_for_one_of_them() {
     }
 }
 
-/// What clients ask to find circles over several partitions.
+/// What clients query to find cycles over several partitions.
 #[test]
 fn the_leader_tells_for_whom_an_owner_waits() {
     let mut l = Line::new();
@@ -192,7 +201,7 @@ fn the_leader_tells_for_whom_an_owner_waits() {
     assert_eq!((call.first, call.shown, call.given, call.ino), (first, first, second, l.f));
     l.now += PLACE_MS;
     assert!(l.queue.waits_of(&l.r.p, &owners, l.now).is_empty());
-    // Without the leader's queue there is no answer.
+    // Without the leader's queue the reply is empty.
     assert_eq!(l.r.read(Read::LockWaits { owners }), Ok(ReadReply::LockWaits(Vec::new())));
 }
 
@@ -277,9 +286,9 @@ fn run(steps: &[[u8; 5]]) {
 #[derive(Clone, Default)]
 struct Process {
     waits: Option<WantedLock>,
-    /// Of the last answer; each question shows it.
+    /// From the last reply; each query shows it.
     ticket: u64,
-    /// Number of the question that was not answered yet.
+    /// Number of the query that has no reply yet.
     asked: Option<usize>,
     /// Since it waits, there was a moment at which it would have waited for ever.
     stuck: bool,
@@ -309,10 +318,10 @@ fn stuck(held: &[HeldLock], all: &[Process]) -> BTreeSet<u64> {
     waits_for.keys().copied().filter(reaches_itself).collect()
 }
 
-/// Questions that are on their way at a time; older ones are lost.
+/// Queries that are in flight at a time; older ones are lost.
 const ON_THE_WAY: usize = 3;
 
-/// Questions may arrive late and twice, and calls end without a word. Returns how many calls were refused.
+/// Queries may arrive late and twice, and calls end without notice. Returns how many calls were refused.
 fn run_processes(steps: &[[u8; 4]]) -> usize {
     let mut l = Line::new();
     let mut all = vec![Process::default(); 4];
@@ -345,12 +354,12 @@ fn run_processes(steps: &[[u8; 4]]) -> usize {
         }
         let at = usize::from(*late) % on_the_way.len();
         let (who, w, ticket, number) = if late % 32 == 1 { on_the_way[at] } else { on_the_way.remove(at) };
-        let answer = l.ask(&w, Some(ticket));
+        let reply = l.ask(&w, Some(ticket));
         if all[who].asked != Some(number) {
-            continue; // the call has ended, or has heard the answer to another copy
+            continue; // the call has ended, or has received the reply to another copy
         }
         all[who].asked = None;
-        match answer {
+        match reply {
             Ok((true, _)) if l.attempt(&w) == Some(true) => all[who] = Process::default(),
             Ok((_, next)) => all[who].ticket = next,
             Err(e) => {

@@ -1,7 +1,6 @@
 //! Tests of the meta-partition. `util` drives one partition as a leader would; `model` compares it with a simple tree.
 
 mod acl;
-mod answered;
 mod bounded;
 mod cluster;
 mod data;
@@ -20,9 +19,12 @@ mod quotas;
 mod read_leases;
 mod reads;
 mod rename;
+mod shared_memory;
 mod small;
 mod snapshot;
 mod store;
 mod tentative;
 mod trash;
 mod util;
+mod write_behind;
+mod xattr_charges;

@@ -1,14 +1,15 @@
-//! Late operations of a revoked delegate, from a real shadow, against what another session has done since.
+//! How old logs replay: late operations of a revoked delegate, from a real shadow, against what another session has
+//! done since.
 
 use crate::util::*;
 use bytes::Bytes;
 use fusefs_meta_state::{CommandOutcome, Faults, Shadow};
 use fusefs_types::{
     FileKind, FsError, Hlc, Ino, Time,
-    answered::{AnsweredBatch, AnsweredOp, BatchAnswer},
     command::Body,
     ops::*,
     txn::Internal,
+    write_behind::{WriteBehindBatch, WriteBehindOp, WriteBehindReply},
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ struct Paused {
     dir: Ino,
     given: Delegated,
     shadow: Shadow,
-    pending: Vec<AnsweredOp>,
+    pending: Vec<WriteBehindOp>,
 }
 
 fn listing(r: &Rig, ino: Ino) -> Vec<DirEntry> {
@@ -69,8 +70,8 @@ impl Paused {
     fn at(level: u32, old_files: &[&str]) -> Paused {
         let mut r = Rig::new();
         r.internal(Internal::SetLevel { level }).unwrap();
-        let top = r.mkdir(ROOT, "top");
-        let above = r.mkdir(top, "above");
+        let root_dir = r.mkdir(ROOT, "top");
+        let above = r.mkdir(root_dir, "above");
         let dir = r.mkdir(above, "dir");
         old_files.iter().for_each(|text| _ = r.file(dir, text));
         let Ok(WriteReply::Delegated(given)) = r.write(Write::Delegate(Delegate { dir, known: 0 })) else { panic!() };
@@ -81,17 +82,18 @@ impl Paused {
     }
 
     /// The delegate acknowledges a change. Returns the inode that it makes.
-    fn answer(&mut self, write: Write) -> Option<Ino> {
+    fn reply(&mut self, write: Write) -> Option<Ino> {
         self.r.clock += 10;
-        let answer = self.shadow.answer(Hlc(self.r.clock), &write)?;
-        self.shadow = answer.after;
-        let op = answer.op?;
+        let reply = self.shadow.reply(Hlc(self.r.clock), &write)?;
+        let found = self.shadow.found_by(&write);
+        self.shadow = reply.after;
+        let op = WriteBehindOp { found, ..reply.op? };
         self.pending.push(op.clone());
         Some(op.makes)
     }
 
     fn make(&mut self, parent: Ino, text: &str) -> Ino {
-        self.answer(create(parent, text, NewNode::File)).unwrap()
+        self.reply(create(parent, text, NewNode::File)).unwrap()
     }
 
     fn revoke(&mut self) {
@@ -99,28 +101,30 @@ impl Paused {
         self.r.internal(Internal::Revoke { delegation: self.given.delegation, term: 1 }).unwrap();
     }
 
-    fn send(&mut self) -> BatchAnswer {
+    fn send(&mut self) -> WriteBehindReply {
         let (delegation, ops) = (self.given.delegation, self.pending.clone());
-        let batch = AnsweredBatch { session: SESSION, token: token(), delegation, first: 1, ops, ends: false };
-        let CommandOutcome::Answered(Ok(answer)) = self.r.apply(Body::Answered(batch)) else { panic!("no answer") };
+        let batch = WriteBehindBatch { session: SESSION, token: token(), delegation, first: 1, ops, ends: false };
+        let CommandOutcome::WriteBehind(Ok(reply)) = self.r.apply(Body::WriteBehind(batch)) else {
+            panic!("no answer")
+        };
         self.r.clean();
-        answer
+        reply
     }
 
     /// Sends everything, which must be taken. Returns the number of conflicts.
     fn merge(&mut self) -> u32 {
-        let answer = self.send();
-        assert_eq!((answer.mark, answer.refused), (self.pending.len() as u64, None));
-        answer.conflicts
+        let reply = self.send();
+        assert_eq!((reply.watermark, reply.refused), (self.pending.len() as u64, None));
+        reply.conflicts
     }
 }
 
 #[test]
 fn a_lock_that_both_have_made_is_removed_only_by_its_maker() {
     let mut p = Paused::new(&[]);
-    p.answer(create(p.dir, "lock", NewNode::Directory)).unwrap();
-    p.answer(unlink(p.dir, "lock", true)).unwrap();
-    let second = p.answer(create(p.dir, "lock", NewNode::Directory)).unwrap();
+    p.reply(create(p.dir, "lock", NewNode::Directory)).unwrap();
+    p.reply(unlink(p.dir, "lock", true)).unwrap();
+    let second = p.reply(create(p.dir, "lock", NewNode::Directory)).unwrap();
     let inside = p.make(second, "pid");
     p.revoke();
     let theirs = p.r.mkdir(p.dir, "lock");
@@ -135,7 +139,7 @@ fn a_file_that_others_have_written_stays_beside_the_last_version_of_the_delegate
     let (old, mut last) = (p.r.lookup(p.dir, "state").unwrap(), Ino(0));
     for _ in 0..3 {
         last = p.make(p.dir, "new");
-        p.answer(rename(p.dir, "new", "state", RenameMode::Replace)).unwrap();
+        p.reply(rename(p.dir, "new", "state", RenameMode::Replace)).unwrap();
     }
     p.revoke();
     p.r.commit(old, 0, vec![inline(0, b"theirs")]).unwrap();
@@ -143,19 +147,18 @@ fn a_file_that_others_have_written_stays_beside_the_last_version_of_the_delegate
     assert_eq!(names(&p.r, p.dir), [("state".into(), old), (conflict("state", last), last)].into());
 }
 
-/// Checks: SEMANTICS late-changes.
 #[test]
 fn no_file_is_removed_once_its_replacement_is_gone() {
     let mut p = Paused::new(&["new", "old", "other"]);
     let (old, other) = (p.r.lookup(p.dir, "old").unwrap(), p.r.lookup(p.dir, "other").unwrap());
-    p.answer(rename(p.dir, "new", "published", RenameMode::Replace)).unwrap();
+    p.reply(rename(p.dir, "new", "published", RenameMode::Replace)).unwrap();
     p.revoke();
     p.r.write(unlink(p.dir, "new", false)).unwrap();
     assert_eq!(p.merge(), 1);
     // In another batch.
-    p.answer(unlink(p.dir, "old", false)).unwrap();
+    p.reply(unlink(p.dir, "old", false)).unwrap();
     let last = p.make(p.dir, "tmp");
-    p.answer(rename(p.dir, "tmp", "other", RenameMode::Replace)).unwrap();
+    p.reply(rename(p.dir, "tmp", "other", RenameMode::Replace)).unwrap();
     assert_eq!(p.merge(), 3);
     let wanted = [("old".into(), old), ("other".into(), other), (conflict("other", last), last)];
     assert_eq!(names(&p.r, p.dir), wanted.into());
@@ -168,8 +171,8 @@ fn the_source_of_a_copy_stays_if_others_have_removed_the_copy() {
         let mut p = Paused::new(&["source"]);
         let ino = p.make(p.dir, "copy");
         assert_eq!(p.merge(), 0);
-        p.answer(write_data(ino)).unwrap();
-        p.answer(unlink(p.dir, "source", false)).unwrap();
+        p.reply(write_data(ino)).unwrap();
+        p.reply(unlink(p.dir, "source", false)).unwrap();
         if older_client {
             p.pending[2].found.clear();
         }
@@ -180,14 +183,13 @@ fn the_source_of_a_copy_stays_if_others_have_removed_the_copy() {
     }
 }
 
-/// Checks: SEMANTICS late-changes.
 #[test]
 fn late_data_does_not_overwrite_what_others_have_written() {
     for (theirs, refused) in [(&b"theirs"[..], Some(FsError::DelegationLost)), (&b""[..], None)] {
         let mut p = Paused::new(&[]);
         let ino = p.make(p.dir, "f");
         assert_eq!(p.merge(), 0);
-        p.answer(write_data(ino)).unwrap();
+        p.reply(write_data(ino)).unwrap();
         p.revoke();
         p.r.setattr(SetAttr { ino, mode: Some(0o600), ..SetAttr::default() }).unwrap();
         if !theirs.is_empty() {
@@ -198,16 +200,15 @@ fn late_data_does_not_overwrite_what_others_have_written() {
     }
 }
 
-/// Checks: SEMANTICS late-changes.
 #[test]
 fn late_attributes_give_way_only_to_newer_values() {
     let mut p = Paused::new(&[]);
     let ino = p.make(p.dir, "f");
     assert_eq!(p.merge(), 0);
     let (mode, uid, mtime) = (Some(0o666), Some(77), Some(SetTime::At(Time(5))));
-    p.answer(Write::SetAttr(SetAttr { ino, mode, uid, mtime, ..SetAttr::default() })).unwrap();
-    p.answer(set_xattr(ino, "user.both", "late")).unwrap();
-    p.answer(set_xattr(ino, "user.one", "late")).unwrap();
+    p.reply(Write::SetAttr(SetAttr { ino, mode, uid, mtime, ..SetAttr::default() })).unwrap();
+    p.reply(set_xattr(ino, "user.both", "late")).unwrap();
+    p.reply(set_xattr(ino, "user.one", "late")).unwrap();
     p.revoke();
     p.r.setattr(SetAttr { ino, mode: Some(0o600), ..SetAttr::default() }).unwrap();
     p.r.write(set_xattr(ino, "user.both", "newer")).unwrap();
@@ -219,19 +220,18 @@ fn late_attributes_give_way_only_to_newer_values() {
     assert_eq!(values, ["newer", "late"].map(|value| Ok(ReadReply::Xattr(value.into()))));
 }
 
-/// Checks: SEMANTICS late-changes.
 #[test]
 fn a_removed_directory_returns_for_the_files_that_the_delegate_has_made_in_it() {
     for keep_ms in [0, 60_000] {
         let mut p = Paused::new(&[]);
         p.r.internal(Internal::SetTrash { keep_ms, generation: 1 }).unwrap();
-        let (top, file) = (p.r.lookup(ROOT, "top").unwrap(), p.make(p.dir, "f"));
+        let (root_dir, file) = (p.r.lookup(ROOT, "top").unwrap(), p.make(p.dir, "f"));
         p.revoke();
         p.r.rmdir(p.above, "dir").unwrap();
-        p.r.rmdir(top, "above").unwrap();
-        assert_eq!(p.r.p.nameless(Ino(0), 10).0, [], "they are not freed");
+        p.r.rmdir(root_dir, "above").unwrap();
+        assert_eq!(p.r.p.list_orphans(Ino(0), 10).0, [], "they are not freed");
         assert_eq!(p.merge(), 1);
-        assert_eq!(p.r.lookup(top, &conflict("removed", p.above)), Some(p.above));
+        assert_eq!(p.r.lookup(root_dir, &conflict("removed", p.above)), Some(p.above));
         assert_eq!(p.r.lookup(p.above, &conflict("removed", p.dir)), Some(p.dir));
         assert_eq!(p.r.lookup(p.dir, "f"), Some(file));
     }
@@ -243,42 +243,40 @@ fn a_late_operation_waits_for_the_next_delegate_of_its_directory() {
     p.make(p.dir, "f");
     p.revoke();
     p.r.write(Write::Delegate(Delegate { dir: p.dir, known: 0 })).unwrap();
-    let answer = p.send();
-    assert_eq!((answer.mark, answer.waits), (0, true));
-    let delegation = p.r.p.lent(p.dir).unwrap().delegation;
+    let reply = p.send();
+    assert_eq!((reply.watermark, reply.waits), (0, true));
+    let delegation = p.r.p.delegated_dir(p.dir).unwrap().delegation;
     p.r.internal(Internal::Revoke { delegation, term: 1 }).unwrap();
     assert_eq!(p.merge(), 0);
 }
 
 #[test]
-fn the_parent_of_a_removed_directory_is_recalled_for_a_late_create() {
+fn a_late_create_waits_for_the_delegate_of_its_removed_directorys_parent() {
     let mut p = Paused::new(&[]);
     p.make(p.dir, "f");
     p.revoke();
     p.r.rmdir(p.above, "dir").unwrap();
     p.r.write(Write::Delegate(Delegate { dir: p.above, known: 0 })).unwrap();
     assert!(p.send().waits);
-    assert_eq!(p.r.p.in_the_way_of_merge(&p.pending[0]), [p.r.p.lent(p.above).unwrap()]);
 }
 
 #[test]
 fn a_removal_that_an_older_client_has_recorded_is_not_guessed_at() {
     let mut p = Paused::new(&["a"]);
-    p.answer(unlink(p.dir, "a", false)).unwrap();
+    p.reply(unlink(p.dir, "a", false)).unwrap();
     p.pending[0].found.clear();
     p.revoke();
     p.r.file(p.dir, "b");
     assert_eq!(p.send().refused, Some(FsError::DelegationLost));
 }
 
-/// Checks: SEMANTICS late-changes.
 #[test]
 fn a_late_rename_leaves_a_file_that_others_have_written_where_it_is() {
-    for level in [MERGE_LEVEL, EVICTION_LEVEL] {
+    for level in [13, FLOOR_LEVEL] {
         let mut p = Paused::at(level, &["ckpt", "ckpt.tmp", "conf", "conf.tmp"]);
         let mut wanted = names(&p.r, p.dir);
         for (from, to) in [("ckpt.tmp", "ckpt"), ("conf", "conf.old"), ("conf.tmp", "conf")] {
-            p.answer(rename(p.dir, from, to, RenameMode::Replace)).unwrap();
+            p.reply(rename(p.dir, from, to, RenameMode::Replace)).unwrap();
         }
         p.revoke();
         for theirs in ["conf", "ckpt.tmp"] {
@@ -287,7 +285,7 @@ fn a_late_rename_leaves_a_file_that_others_have_written_where_it_is() {
         let own = wanted.remove("conf.tmp").unwrap();
         wanted.insert(conflict("conf", own), own);
         // Logs of earlier levels replay as they were applied.
-        assert_eq!((p.merge(), names(&p.r, p.dir)) == (3, wanted), level == EVICTION_LEVEL);
+        assert_eq!((p.merge(), names(&p.r, p.dir)) == (3, wanted), level == FLOOR_LEVEL);
     }
 }
 
@@ -301,7 +299,7 @@ fn the_final_fence_stops_a_session_and_releases_nothing() {
         assert_eq!(p.r.internal(Internal::Attach { session, token: token() }).err(), Some(FsError::Fenced));
     }
     assert_eq!(p.r.write(create(ROOT, "late", NewNode::File)), Err(FsError::Fenced));
-    assert!(p.r.p.lent(p.dir).is_some());
+    assert!(p.r.p.delegated_dir(p.dir).is_some());
 }
 
 /// A kind of change and two names.
@@ -327,9 +325,9 @@ fn steps(names: std::ops::Range<usize>) -> impl Strategy<Value = Vec<Step>> {
 /// Whether all that either side has made and not removed has a name afterwards, and the other side's is its own.
 fn keeps_both(own: &[Step], theirs: &[Step], faults: Faults) -> bool {
     let mut p = Paused::new(&["a", "b", "d"]);
-    p.r.p.plant(faults);
+    p.r.p.inject(faults);
     let old: Vec<Ino> = names(&p.r, p.dir).into_values().collect();
-    own.iter().for_each(|step| _ = p.answer(write_of(p.dir, *step)));
+    own.iter().for_each(|step| _ = p.reply(write_of(p.dir, *step)));
     let all = Read::ReadDir { ino: p.dir, after: 0, limit: 1000, plus: false };
     let Some(Ok(ReadReply::Entries { entries, .. })) = p.shadow.read(SESSION, &all) else {
         panic!("not in the shadow")
@@ -355,17 +353,16 @@ fn a_partition_that_does_not_merge_is_noticed() {
 }
 
 proptest! {
-    /// Checks: PROTOCOL 65; SEMANTICS late-changes.
+    /// Checks: PROTOCOL 65.
     #[test]
     fn a_merge_keeps_the_files_of_both_sides(own in steps(0..4), theirs in steps(0..4)) {
         prop_assert!(keeps_both(&own, &theirs, Faults::default()));
     }
 
-    /// Checks: SEMANTICS late-changes.
     #[test]
     fn changes_of_other_names_merge_without_a_conflict(own in steps(0..3), theirs in steps(3..6)) {
         let (mut p, mut in_order) = (Paused::new(&["a", "b", "d"]), Paused::new(&["a", "b", "d"]));
-        own.iter().for_each(|step| _ = p.answer(write_of(p.dir, *step)));
+        own.iter().for_each(|step| _ = p.reply(write_of(p.dir, *step)));
         p.revoke();
         theirs.iter().for_each(|step| _ = p.r.write(write_of(p.dir, *step)));
         prop_assert_eq!(p.merge(), 0);
@@ -387,8 +384,8 @@ fn a_mode_that_was_set_as_a_list_is_merged_as_a_chmod() {
         };
         let [owner, group, mask, others] =
             [(0x01, 7), (0x04, 5), (0x10, 5), (0x20, 0)].map(|(tag, bits)| (tag, bits, u32::MAX));
-        assert!(paused.answer(list(&[owner, (0x02, 7, 5), group, mask, others])).is_none());
-        assert!(paused.answer(list(&[owner, group, others])).is_some());
+        assert!(paused.reply(list(&[owner, (0x02, 7, 5), group, mask, others])).is_none());
+        assert!(paused.reply(list(&[owner, group, others])).is_some());
         paused.revoke();
         if theirs.is_some() {
             paused.r.setattr(SetAttr { ino, mode: theirs, ..SetAttr::default() }).unwrap();

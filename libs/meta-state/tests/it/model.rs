@@ -9,7 +9,7 @@ use fusefs_meta_state::{Faults, LEVEL};
 use fusefs_types::{
     Attr, FileKind, FsError, FsResult, Hlc, Ino, Time,
     ops::*,
-    quota::{Amount, TREE_TOP},
+    quota::{Amount, QUOTA_ROOT},
     trash::RemovedId,
     txn::Internal,
 };
@@ -59,9 +59,9 @@ struct Node {
     xattrs: BTreeMap<Vec<u8>, Vec<u8>>,
     lists: [Option<List>; 2],
     target: Bytes,
-    /// Number of the tree with a quota; 0 = none. `top`: the quota is that of this directory.
+    /// Number of the tree with a quota; 0 = none. `root_dir`: the quota is that of this directory.
     tree: u32,
-    top: bool,
+    root_dir: bool,
 }
 
 const ATIME: usize = 0;
@@ -111,7 +111,7 @@ impl Model {
             lists: [None, None],
             target: Bytes::new(),
             tree: 0,
-            top: false,
+            root_dir: false,
         });
         self.nodes.len() - 1
     }
@@ -229,7 +229,7 @@ impl Model {
         }
     }
     /// A removed name comes back as this one.
-    fn recall(&mut self, id: RemovedId, d: usize, name: &str) -> FsResult<()> {
+    fn untrash(&mut self, id: RemovedId, d: usize, name: &str) -> FsResult<()> {
         self.live_dir(d)?;
         if self.nodes[d].names.contains_key(name) {
             return Err(FsError::Exists);
@@ -237,7 +237,7 @@ impl Model {
         let (n, tree) = (*self.removed.get(&id).ok_or(FsError::NotFound)?, self.nodes[d].tree);
         match &mut self.nodes[n] {
             node if node.nlink > 0 && node.tree != tree => return Err(FsError::CrossDevice),
-            node if node.top => {}
+            node if node.root_dir => {}
             node => node.tree = tree,
         }
         self.removed.remove(&id);
@@ -345,7 +345,7 @@ impl Model {
     fn sort(&mut self, d: usize) {
         let tree = self.nodes[d].tree;
         for n in self.nodes[d].names.values().copied().collect::<Vec<_>>() {
-            if !self.nodes[n].top && self.nodes[n].tree != tree {
+            if !self.nodes[n].root_dir && self.nodes[n].tree != tree {
                 self.nodes[n].tree = tree;
                 self.sort(n);
             }
@@ -469,13 +469,13 @@ impl Run {
             return;
         }
         let before: Vec<u32> = self.m.nodes.iter().map(|node| node.tree).collect();
-        if self.m.nodes[d].top {
+        if self.m.nodes[d].root_dir {
             self.rig.remove_quota(ino);
-            self.m.nodes[d].top = false;
+            self.m.nodes[d].root_dir = false;
             let parent = self.m.nodes.iter().position(|node| node.ino == self.m.nodes[d].parent).unwrap();
             self.m.sort(parent);
         } else {
-            (self.m.nodes[d].top, self.m.nodes[d].tree) = (true, self.rig.set_quota(ino));
+            (self.m.nodes[d].root_dir, self.m.nodes[d].tree) = (true, self.rig.set_quota(ino));
             self.m.sort(d);
         }
         while self.rig.sort() {}
@@ -771,17 +771,17 @@ impl Run {
         });
     }
     /// A removed name comes back, or is given up, if it is still in the trash.
-    fn recall(&mut self, x: [u8; 6]) {
+    fn untrash(&mut self, x: [u8; 6]) {
         let known = self.m.removed.keys().nth(usize::from(x[2]) % self.m.removed.len().max(1)).copied();
         let id = known.unwrap_or(RemovedId { ino: ROOT, removed: Hlc(1) });
         if x[5].is_multiple_of(8) {
             let gone = |m: &mut Model| m.removed.remove(&id).map(|_| ()).ok_or(FsError::NotFound);
-            self.both(Write::Recall(Recall { id, uid: 0, to: None }), gone);
+            self.both(Write::Untrash(Untrash { id, uid: 0, to: None }), gone);
             return;
         }
         let (d, a) = (usize::from(x[0]) % self.m.nodes.len(), NAMES[usize::from(x[3]) % 6]);
         let to = Some((self.m.nodes[d].ino, name(a)));
-        self.both(Write::Recall(Recall { id, uid: 0, to }), |m| m.recall(id, d, a));
+        self.both(Write::Untrash(Untrash { id, uid: 0, to }), |m| m.untrash(id, d, a));
     }
     /// Each tree uses what is in it. What only the trash has is in none.
     fn compare_trees(&self) {
@@ -789,7 +789,9 @@ impl Run {
         let counts = |node: &&Node| node.tree != 0 && (node.nlink > 0 || node.nameless || !self.m.trash);
         for node in self.m.nodes.iter().filter(counts) {
             let sum = used.entry(node.tree).or_default();
-            *sum = Amount { bytes: sum.bytes + self.rig.attr(node.ino).allocated, inodes: sum.inodes + 1 };
+            let xattrs: usize = node.xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();
+            let bytes = self.rig.attr(node.ino).allocated + xattrs as u64;
+            *sum = Amount { bytes: sum.bytes + bytes, inodes: sum.inodes + 1 };
         }
         for tree in self.rig.trees(0) {
             assert_eq!(tree.used, used.remove(&tree.project).unwrap_or_default(), "{tree:?}");
@@ -807,7 +809,7 @@ impl Run {
             };
             assert_eq!((a.kind, a.mode, (a.uid, a.gid)), (node.kind, node.mode, node.ids), "{node:?}");
             assert_eq!((a.nlink, a.size, a.parent), (node.nlink, size, node.parent), "{node:?}");
-            assert_eq!((a.project, a.flags & TREE_TOP != 0), (node.tree, node.top), "{node:?}");
+            assert_eq!((a.project, a.flags & QUOTA_ROOT != 0), (node.tree, node.root_dir), "{node:?}");
             assert_eq!(([a.atime, a.mtime, a.ctime, a.btime], a.change), (node.times, node.change), "{node:?}");
             assert_eq!(
                 (a.has_xattr, a.trunc_seq),
@@ -876,7 +878,7 @@ impl Run {
 fn meanwhile(run: &mut Run, x: u8, faults: Faults) {
     if x.is_multiple_of(3) {
         run.rig.p = round_trip(&run.rig.p);
-        run.rig.p.plant(faults);
+        run.rig.p.inject(faults);
     } else {
         run.rig.clear_covers();
     }
@@ -885,7 +887,7 @@ fn meanwhile(run: &mut Run, x: u8, faults: Faults) {
 /// Data only: many commits and truncations of three files.
 fn data_steps(run: &mut Run, steps: &[Raw], cut_batch: usize) -> u64 {
     let faults = Faults { cut_batch: Some(cut_batch), ..Faults::default() };
-    run.rig.p.plant(faults);
+    run.rig.p.inject(faults);
     for a in 0..3 {
         run.step((0, [0, 0, 0, a, 0, 0]));
     }
@@ -970,7 +972,7 @@ fn removed_names_come_back_as_in_the_model() {
             run.rig.clock += 11_000_000_000; // what is removed is not temporary
             match op % 8 {
                 0 => run.step((97, x)),
-                1 | 2 => run.recall(x),
+                1 | 2 => run.untrash(x),
                 _ => run.step((op, x)),
             }
         }

@@ -2,7 +2,7 @@
 
 use crate::util::*;
 use bytes::Bytes;
-use fusefs_meta_state::{WritePlan, level_of_write};
+use fusefs_meta_state::WritePlan;
 use fusefs_types::{
     Attr, FileKind, FsError, Ino, KeyRange, SessionId, Time, command::Body, limits, ops::*, txn::Internal,
 };
@@ -200,8 +200,6 @@ fn access_times_of_reading_change_nothing_else() {
     assert_eq!(r.attr(f), set, "it was read before its time was set");
     assert_eq!(err(read(&mut r, &[])), FsError::WrongRange, "of no inode");
     assert_eq!(err(read(&mut r, &vec![(set, 9); limits::ATIMES_MAX + 1])), FsError::Invalid);
-    let level = level_of_write(&Write::SetAtimes(SetAtimes { times: vec![] }));
-    assert_eq!(level, 5, "replicas of earlier versions stop there");
     r.clean();
 }
 
@@ -337,7 +335,7 @@ fn a_file_without_a_name_lives_until_its_last_close_or_gets_one() {
         };
     let link = |ino, s: &str| Write::Link(Link { ino, parent: ROOT, name: name(s) });
     let (gone, named, late) = (make(&mut r), make(&mut r), make(&mut r));
-    let nameless = |r: &Rig| r.p.nameless(Ino(0), 10).0.iter().map(|o| (o.ino, o.maker)).collect::<Vec<_>>();
+    let nameless = |r: &Rig| r.p.list_orphans(Ino(0), 10).0.iter().map(|o| (o.ino, o.maker)).collect::<Vec<_>>();
     assert_eq!(nameless(&r), [gone, named, late].map(|ino| (ino, Some(SESSION))), "only its maker can hold it");
     r.clean();
     assert_eq!(r.p.may_open(SESSION, gone), Ok(()));
@@ -374,7 +372,7 @@ fn a_new_root_is_given_to_its_owner_once() {
     let given = r.attr(ROOT);
     assert_eq!((given.uid, given.gid, given.mode, given.btime), (1000, 100, 0o750, born.btime));
     assert!(given.change > born.change);
-    // The master's order arrives again after a user has changed the root.
+    // The master's command arrives again after a user has changed the root.
     r.setattr(SetAttr { ino: ROOT, mode: Some(0o700), ..SetAttr::default() }).unwrap();
     let changed = r.attr(ROOT);
     r.internal(Internal::GiveRoot(jane)).unwrap();
@@ -384,4 +382,14 @@ fn a_new_root_is_given_to_its_owner_once() {
     used.mkdir(ROOT, "d");
     used.internal(Internal::GiveRoot(jane)).unwrap();
     assert_eq!(used.attr(ROOT).uid, 0);
+}
+
+/// Checks: PROTOCOL 57.
+#[test]
+fn only_the_present_entry_of_a_directory_may_be_leased() {
+    let mut r = Rig::new();
+    let (dir, file) = (r.mkdir(ROOT, "d"), r.file(ROOT, "f"));
+    let entries = [("d", dir), ("f", file), ("d", file), ("gone", dir)].map(|(text, ino)| (ROOT, name(text), ino));
+    let reply = r.read(Read::LeaseEntries { ino: ROOT, entries: entries.to_vec() });
+    assert_eq!(reply, Ok(ReadReply::EntryLeases { granted: vec![true, false, false, false], lease_ms: 0 }));
 }

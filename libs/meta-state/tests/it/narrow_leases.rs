@@ -5,11 +5,11 @@ use crate::{read_leases::cacheable, util::*};
 use fusefs_meta_state::{ChangeAuthor, ChangeRing, CommandTicket, Footprint, LEVEL, NarrowLeaseBug, NarrowLeases};
 use fusefs_types::{
     Attr, Hlc, Incarnation, Ino, SessionId, Token,
-    answered::{AnsweredBatch, AnsweredBody, AnsweredOp},
     command::Body,
     ops::*,
     read_lease::InodeChange,
     txn::Internal,
+    write_behind::{WriteBehindBatch, WriteBehindBody, WriteBehindOp},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,20 +106,20 @@ impl LeaseModel {
     fn batch(&mut self, delegation: u64, parent: Ino) -> Body {
         let name = self.any_name().1;
         let found = self.rig.p.find(parent, &name).map(|(_, entry)| entry.ino.0);
-        let unlink = found.map(|_| AnsweredBody::Write(Write::Unlink(Unlink { parent, name, directory: false })));
+        let unlink = found.map(|_| WriteBehindBody::Write(Write::Unlink(Unlink { parent, name, directory: false })));
         let (told, found) = (Hlc(self.rig.clock), Vec::from_iter(found));
-        let op = |body| AnsweredOp { told, makes: Ino(0), print: 0, found: found.clone(), body };
-        let ops = unlink.into_iter().chain([AnsweredBody::Return(parent)]).map(op).collect();
-        let mut batch = AnsweredBatch { session: SESSION, token: token(), delegation, first: 1, ops, ends: false };
-        batch.first += self.rig.p.standing(&batch).map_or(0, |answer| answer.mark);
-        Body::Answered(batch)
+        let op = |body| WriteBehindOp { told, makes: Ino(0), print: 0, found: found.clone(), body };
+        let ops = unlink.into_iter().chain([WriteBehindBody::Return(parent)]).map(op).collect();
+        let mut batch = WriteBehindBatch { session: SESSION, token: token(), delegation, first: 1, ops, ends: false };
+        batch.first += self.rig.p.standing(&batch).map_or(0, |reply| reply.watermark);
+        Body::WriteBehind(batch)
     }
 
     fn any_body(&mut self) -> Body {
         let dir = self.any_name().0;
-        match (self.rig.p.lent(dir), self.below(16)) {
-            (Some(lent), 0..=2) => Body::Internal(Internal::Revoke { delegation: lent.delegation, term: 1 }),
-            (Some(lent), _) => self.batch(lent.delegation, dir),
+        match (self.rig.p.delegated_dir(dir), self.below(16)) {
+            (Some(delegated), 0..=2) => Body::Internal(Internal::Revoke { delegation: delegated.delegation, term: 1 }),
+            (Some(delegated), _) => self.batch(delegated.delegation, dir),
             (None, 0) => Body::Client(self.rig.caller(), Write::Delegate(Delegate { dir, known: 0 })),
             (None, _) => Body::Client(self.rig.caller(), self.any_write()),
         }
@@ -133,7 +133,7 @@ impl LeaseModel {
         let (session, token) = identity(client, self.clients[client].incarnation);
         match &mut as_sent {
             Body::Client(caller, _) => (caller.session, caller.token) = (session, token),
-            Body::Answered(batch) => (batch.session, batch.token) = (session, token),
+            Body::WriteBehind(batch) => (batch.session, batch.token) = (session, token),
             Body::Internal(_) => {}
         }
         if sender.is_some() {
@@ -158,7 +158,7 @@ impl LeaseModel {
         if is_abandoned && let Some(ticket) = command.ticket.take() {
             self.leases.end(ticket, true);
         } else if let Some(body) = command.body.take() {
-            let is_batch = matches!(body, Body::Answered(_));
+            let is_batch = matches!(body, Body::WriteBehind(_));
             self.rig.apply(body);
             let changed = self.rig.last.take().unwrap().changed;
             self.count("batches", is_batch && !changed.is_empty());

@@ -1,15 +1,15 @@
 //! What users and groups have in a partition: kept by the commands that change it, and compared with a recount.
 
 use crate::{snapshot::round_trip, util::*};
-use fusefs_meta_state::{CommandOutcome, Faults, LEVEL, level_of};
+use fusefs_meta_state::{Behaviour, CommandOutcome, Faults, LEVEL};
 use fusefs_types::{
     Attr, FsError, Hlc, Ino,
-    answered::{AnsweredBatch, AnsweredBody, AnsweredOp},
     command::Body,
     ops::*,
-    quota::{Amount, FileOwner, OWNER_QUOTA_LEVEL, OwnerQuota, QuotaStep},
+    quota::{Amount, FileOwner, OwnerQuota, QuotaStep},
     trash::RemovedId,
     txn::Internal,
+    write_behind::{WriteBehindBatch, WriteBehindBody, WriteBehindOp},
 };
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,7 +69,6 @@ fn limits_of_users_and_groups_are_where_the_root_is() {
     r.raise();
     let step =
         |owner, bytes: Option<u64>| QuotaStep::Owner { owner, limit: bytes.map(|bytes| Amount { bytes, inodes: 0 }) };
-    assert_eq!(level_of(&Body::Internal(Internal::Quota(step(USER, None)))), OWNER_QUOTA_LEVEL);
     for root in [FileOwner::User(0), FileOwner::Group(0)] {
         assert_eq!(err(r.quota(step(root, Some(5)))), FsError::Invalid);
     }
@@ -94,7 +93,7 @@ fn limits_of_users_and_groups_are_where_the_root_is() {
 #[test]
 fn inodes_that_were_there_before_are_counted_a_batch_at_a_time() {
     let mut r = Rig::new();
-    r.p.plant(slow());
+    r.p.inject(slow());
     let old: Vec<Ino> = (0..30).map(|i| r.file(ROOT, &format!("old{i}"))).collect();
     r.raise();
     assert!(r.owners(&[USER])[0].counting);
@@ -108,7 +107,7 @@ fn inodes_that_were_there_before_are_counted_a_batch_at_a_time() {
         r.file(ROOT, &format!("new{batches}"));
         r.clean();
         r.p = round_trip(&r.p);
-        r.p.plant(slow());
+        r.p.inject(slow());
         batches += 1;
     }
     assert!((8..15).contains(&batches), "{batches} batches");
@@ -122,9 +121,9 @@ fn inodes_that_were_there_before_are_counted_a_batch_at_a_time() {
 /// A delegation has the level that the group had when it began.
 /// Checks: SEMANTICS quotas.
 #[test]
-fn what_a_client_has_answered_at_an_earlier_level_counts_too() {
+fn what_a_client_has_acknowledged_at_an_earlier_level_counts_too() {
     let mut r = Rig::new();
-    r.internal(Internal::SetLevel { level: DELEGATION_LEVEL }).unwrap();
+    r.internal(Internal::SetLevel { level: Behaviour::OwnerQuotas.level() - 1 }).unwrap();
     let dir = r.mkdir(ROOT, "d");
     let Ok(WriteReply::Delegated(given)) = r.write(Write::Delegate(Delegate { dir, known: 0 })) else {
         panic!("no delegation")
@@ -133,18 +132,18 @@ fn what_a_client_has_answered_at_an_earlier_level_counts_too() {
     let f = Ino(given.numbers[0].0);
     let (uid, gid, node) = (11, 20, NewNode::File);
     let make = Create { parent: dir, name: name("f"), node, mode: 0o644, masked: 0, uid, gid, exclusive: true };
-    let answered = [(f, Write::Create(make)), (Ino(0), Write::SetAttr(chown(f, 12, 20)))];
-    let op = |(makes, write)| AnsweredOp {
+    let write_behind = [(f, Write::Create(make)), (Ino(0), Write::SetAttr(chown(f, 12, 20)))];
+    let op = |(makes, write)| WriteBehindOp {
         told: r.stamp(),
         makes,
         print: 0,
         found: Vec::new(),
-        body: AnsweredBody::Write(write),
+        body: WriteBehindBody::Write(write),
     };
-    let (delegation, ops) = (given.delegation, Vec::from(answered.map(op)));
-    let batch = AnsweredBatch { session: SESSION, token: token(), delegation, first: 1, ops, ends: false };
-    let CommandOutcome::Answered(Ok(answer)) = r.apply(Body::Answered(batch)) else { panic!("refused") };
-    assert_eq!(answer.mark, 2);
+    let (delegation, ops) = (given.delegation, Vec::from(write_behind.map(op)));
+    let batch = WriteBehindBatch { session: SESSION, token: token(), delegation, first: 1, ops, ends: false };
+    let CommandOutcome::WriteBehind(Ok(reply)) = r.apply(Body::WriteBehind(batch)) else { panic!("refused") };
+    assert_eq!(reply.watermark, 2);
     let all = [USER, FileOwner::User(11), FileOwner::User(12), GROUP];
     assert_eq!(all.map(|owner| r.owned(owner)), [(0, 1), (0, 0), (0, 1), (0, 2)]);
     r.clean();
@@ -162,7 +161,7 @@ struct Run {
 impl Run {
     fn new() -> Run {
         let mut r = Rig::new();
-        r.p.plant(slow());
+        r.p.inject(slow());
         Run { r, all: vec![ROOT] }
     }
     fn attr(&self, ino: Ino) -> Option<Attr> {
@@ -194,7 +193,7 @@ impl Run {
         let ids = 0..IDS;
         let owners: Vec<FileOwner> = ids.flat_map(|id| [FileOwner::User(id), FileOwner::Group(id)]).collect();
         let known = self.r.owners(&owners);
-        if self.r.p.level() >= OWNER_QUOTA_LEVEL && !known[0].counting {
+        if self.r.p.has(Behaviour::OwnerQuotas) && !known[0].counting {
             let known: BTreeMap<FileOwner, Amount> = known.iter().map(|quota| (quota.owner, quota.used)).collect();
             let mut found = self.recount();
             owners.iter().for_each(|owner| _ = found.entry(*owner).or_default());
@@ -231,12 +230,12 @@ impl Run {
             93 => self.r.raise(),
             94 => {
                 self.r.p = round_trip(&self.r.p);
-                self.r.p.plant(slow());
+                self.r.p.inject(slow());
             }
             95 => _ = self.r.internal(Internal::SetTrash { keep_ms: 86_400_000, generation: 1 }),
             96 => {
                 if let Some(id) = self.removed().first() {
-                    _ = self.r.write(Write::Recall(Recall { id: *id, uid: 0, to: Some((dir, name(new))) }));
+                    _ = self.r.write(Write::Untrash(Untrash { id: *id, uid: 0, to: Some((dir, name(new))) }));
                 }
             }
             97 => _ = self.r.clear_covers(),

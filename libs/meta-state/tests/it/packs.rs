@@ -9,7 +9,7 @@ use fusefs_types::{
     FsError, Hlc, Ino, ObjectId, PartitionId,
     backup::Rebirth,
     limits,
-    ops::{CopyRange, Read, ReadReply, STAGING_LEVEL, Write, WriteReply},
+    ops::{CopyRange, Read, ReadReply, Write, WriteReply},
     txn::{Internal, PackedExtent},
 };
 use proptest::prelude::*;
@@ -108,8 +108,8 @@ fn delete_bodies(r: &mut Rig) {
 /// Follows the steps beside plain byte vectors. Err: what is wrong first.
 fn follow(steps: &[Step], faults: Faults) -> Result<Rig, String> {
     let mut r = Rig::new();
-    r.p.plant(faults);
-    r.internal(Internal::SetLevel { level: STAGING_LEVEL }).unwrap();
+    r.p.inject(faults);
+    r.internal(Internal::SetLevel { level: fusefs_meta_state::LEVEL }).unwrap();
     let files: Vec<Ino> = (0..FILES).map(|i| r.file(ROOT, &format!("f{i}"))).collect();
     let (mut want, mut uploads) = (vec![Vec::new(); FILES], Vec::new());
     for (i, step) in steps.iter().enumerate() {
@@ -210,7 +210,7 @@ proptest! {
 
 /// Checks: PROTOCOL 34; SEMANTICS file-sizes.
 #[test]
-fn bytes_that_were_overwritten_meanwhile_stay_and_the_planted_bug_is_caught() {
+fn bytes_that_were_overwritten_meanwhile_stay_and_the_injected_bug_is_caught() {
     let small = || Step::Small { file: 0, at: 0, len: 100 };
     let steps = [small(), Step::Upload { inline: true }, small(), Step::Finish];
     follow(&steps, Faults::default()).unwrap();
@@ -219,7 +219,7 @@ fn bytes_that_were_overwritten_meanwhile_stay_and_the_planted_bug_is_caught() {
 
 /// Checks: PROTOCOL 34.
 #[test]
-fn a_pack_that_was_given_up_is_never_named_and_the_planted_bug_is_caught() {
+fn a_pack_that_was_given_up_is_never_named_and_the_injected_bug_is_caught() {
     let small = Step::Small { file: 0, at: 0, len: 100 };
     // The next leader begins another pack, and deletes what there is of the first one.
     let upload = || Step::Upload { inline: true };
@@ -252,7 +252,7 @@ fn a_clone_never_gives_up_a_pack_of_its_source() {
     let unfinished = upload(&mut r, true).id;
     let rebirth = Rebirth { partitions: vec![(r.p.id(), PartitionId(9))], ..Rebirth::default() };
     assert_eq!(r.p.objects(None, 10), [unfinished]);
-    assert_eq!(r.p.freeze().reborn(&rebirth, 1000).unwrap().objects(None, 10), []);
+    assert_eq!(r.p.freeze().cloned(&rebirth, 1000).unwrap().objects(None, 10), []);
 }
 
 #[test]
@@ -328,7 +328,7 @@ fn staging_needs_its_level_and_a_pack_merges_what_it_makes_adjacent() {
     let ino = r.file(ROOT, "f");
     let stage = |r: &mut Rig, n: u64| r.commit(ino, 0, vec![inline(n * PIECE, &[n as u8 + 1; PIECE as usize])]);
     assert_eq!(err(stage(&mut r, 0)), FsError::TooBig);
-    r.internal(Internal::SetLevel { level: STAGING_LEVEL }).unwrap();
+    r.internal(Internal::SetLevel { level: fusefs_meta_state::LEVEL }).unwrap();
     for n in [0, 1, 2, 4] {
         stage(&mut r, n).unwrap();
     }

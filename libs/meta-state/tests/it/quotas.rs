@@ -2,13 +2,12 @@
 //! Random histories are in `model`, and over several partitions in `cluster`.
 
 use crate::{snapshot::round_trip, util::*};
-use fusefs_meta_state::{Faults, InternalReply, Work, level_of};
+use fusefs_meta_state::{Faults, InternalReply, Work};
 use fusefs_types::{
     FsError, FsResult, Hlc, Ino, PartitionId, SessionId,
-    command::Body,
     ops::*,
     quota::{Amount, QuotaStep, TreeQuota},
-    txn::{Internal, TxnId, TxnMessage, TxnPart, TxnStep},
+    txn::{Internal, TxnId, TxnMessage, TxnStep},
 };
 
 const LIMIT: Amount = Amount { bytes: 1000, inodes: 50 };
@@ -24,18 +23,18 @@ impl Rig {
         }
     }
     /// Gives a directory a quota, as `fusefs quota set` does; returns the number of its tree.
-    pub fn set_quota(&mut self, top: Ino) -> u32 {
-        self.quota(QuotaStep::Limit { top, limit: Some(LIMIT) }).unwrap();
-        let project = self.trees(0).iter().find(|tree| tree.top == top).unwrap().project;
-        self.quota(QuotaStep::Top { top, project }).unwrap();
+    pub fn set_quota(&mut self, root_dir: Ino) -> u32 {
+        self.quota(QuotaStep::Limit { root_dir, limit: Some(LIMIT) }).unwrap();
+        let project = self.trees(0).iter().find(|tree| tree.root_dir == root_dir).unwrap().project;
+        self.quota(QuotaStep::RootDir { root_dir, project }).unwrap();
         project
     }
     /// Takes it away, as `fusefs quota remove` does.
-    pub fn remove_quota(&mut self, top: Ino) {
-        self.quota(QuotaStep::Top { top, project: 0 }).unwrap();
-        let dir = self.attr(top).parent;
+    pub fn remove_quota(&mut self, root_dir: Ino) {
+        self.quota(QuotaStep::RootDir { root_dir, project: 0 }).unwrap();
+        let dir = self.attr(root_dir).parent;
         self.quota(QuotaStep::Unsort { dir }).unwrap();
-        self.quota(QuotaStep::Limit { top, limit: None }).unwrap();
+        self.quota(QuotaStep::Limit { root_dir, limit: None }).unwrap();
     }
     /// One batch of the leader's work; false when there is none.
     pub fn sort(&mut self) -> bool {
@@ -56,7 +55,10 @@ fn a_tree_uses_what_is_in_it() {
     r.commit(outside, 0, vec![piece(0, 7, 2, 0)]).unwrap();
     let project = r.set_quota(d);
     while r.sort() {}
-    assert_eq!(r.trees(0), [TreeQuota { project, top: d, limit: LIMIT, used: r.trees(project)[0].used, unsorted: 0 }]);
+    assert_eq!(
+        r.trees(0),
+        [TreeQuota { project, root_dir: d, limit: LIMIT, used: r.trees(project)[0].used, unsorted: 0 }]
+    );
     assert_eq!(r.used(project), (100, 3));
     let g = r.file(s, "g");
     r.commit(g, 0, vec![piece(0, 50, 3, 0)]).unwrap();
@@ -93,7 +95,7 @@ fn names_and_links_stay_in_their_tree() {
     r.remove_quota(d);
     while r.sort() {}
     r.rename((s, "g"), (ROOT, "f"), RenameMode::Replace).unwrap();
-    assert_eq!((r.trees(0).iter().filter(|tree| tree.top.0 != 0).count(), r.attr(s).project), (0, 0));
+    assert_eq!((r.trees(0).iter().filter(|tree| tree.root_dir.0 != 0).count(), r.attr(s).project), (0, 0));
     r.clean();
 }
 
@@ -103,7 +105,7 @@ fn names_and_links_stay_in_their_tree() {
 fn what_leaves_a_directory_before_its_turn_comes_into_the_tree_first() {
     let faults = Faults { cut_batch: Some(4), ..Faults::default() };
     let mut r = Rig::new();
-    r.p.plant(faults);
+    r.p.inject(faults);
     let d = r.mkdir(ROOT, "d");
     for i in 0..30 {
         let sub = r.mkdir(d, &format!("s{i}"));
@@ -119,7 +121,7 @@ fn what_leaves_a_directory_before_its_turn_comes_into_the_tree_first() {
             *name = next;
         }
         r.p = round_trip(&r.p);
-        r.p.plant(faults);
+        r.p.inject(faults);
         batches += 1;
         assert!(batches < 1000, "it comes to an end");
     }
@@ -137,7 +139,7 @@ fn what_leaves_a_directory_before_its_turn_comes_into_the_tree_first() {
 #[test]
 fn a_directory_that_changes_its_tree_is_sorted_from_its_beginning() {
     let mut r = Rig::new();
-    r.p.plant(Faults { cut_batch: Some(4), ..Faults::default() });
+    r.p.inject(Faults { cut_batch: Some(4), ..Faults::default() });
     let d = r.mkdir(ROOT, "d");
     let s = r.mkdir(d, "s");
     for i in 0..20 {
@@ -183,7 +185,7 @@ fn the_number_of_a_tree_is_never_given_to_another_one() {
         assert_eq!(r.trees(0).len(), 1, "rows that say nothing go, but for the last number");
         r.p = round_trip(&r.p);
     }
-    assert_eq!(err(r.quota(QuotaStep::Limit { top: ROOT, limit: Some(LIMIT) })), FsError::Invalid);
+    assert_eq!(err(r.quota(QuotaStep::Limit { root_dir: ROOT, limit: Some(LIMIT) })), FsError::Invalid);
     r.clean();
 }
 
@@ -203,18 +205,6 @@ fn a_partition_that_goes_on_from_an_older_state_gives_no_number_again() {
     r.clean();
 }
 
-/// Replicas of earlier versions would not see the tree of a step, and decide something else.
-#[test]
-fn steps_within_a_tree_are_logged_from_feature_level_5_on() {
-    let level = |project| {
-        let txn = TxnId { coordinator: PartitionId(2), seq: 1 };
-        let step = TxnStep::Prepare(TxnPart::AddLink { ino: Ino(9) });
-        let message = TxnMessage { txn, part: 0, floor: 1, session: SessionId(1), project, step };
-        level_of(&Body::Internal(Internal::Txn(message)))
-    };
-    assert_eq!([0, 3].map(level), [1, 5]);
-}
-
 /// A message to another partition is repeated, or comes late.
 #[test]
 fn an_inode_is_enlisted_only_as_it_was_seen() {
@@ -226,7 +216,6 @@ fn an_inode_is_enlisted_only_as_it_was_seen() {
         let step = TxnStep::Enlist(f, change);
         Internal::Txn(TxnMessage { txn, part: 0, floor: 0, session: SessionId(0), project, step })
     };
-    assert_eq!(level_of(&Body::Internal(enlist(5, change))), 5);
     r.internal(enlist(5, change)).unwrap();
     assert_eq!(r.attr(f).project, 5);
     assert_eq!(err(r.internal(enlist(5, change))), FsError::Conflict);

@@ -2,7 +2,7 @@
 //! and [`check_footprint`].
 
 use crate::util::*;
-use fusefs_meta_state::{ChangeAuthor, Holders, LEVEL, Partition};
+use fusefs_meta_state::{ChangeAuthor, LEVEL, OpenFileTable, Partition};
 use fusefs_types::{
     Attr, Hlc, Incarnation, Ino, SessionId,
     command::Body,
@@ -18,7 +18,7 @@ const WATCHED_MAX: usize = 12;
 /// What a client may cache of an inode.
 pub fn cacheable(p: &Partition, ino: Ino) -> Option<(Attr, Option<Vec<DirEntry>>)> {
     let Ok(ReadReply::Attr(attr)) = p.read(SESSION, &Read::GetAttr { ino }) else { return None };
-    let session = p.lent(ino).map_or(SESSION, |lent| lent.session);
+    let session = p.delegated_dir(ino).map_or(SESSION, |delegated| delegated.session);
     let page = p.read(session, &Read::ReadDir { ino, after: 0, limit: 16, plus: false });
     let names = if let Ok(ReadReply::Entries { entries, .. }) = page { Some(entries) } else { None };
     (attr.nlink > 0).then_some((attr, names))
@@ -96,20 +96,20 @@ fn no_read_lease_is_granted_beside_the_delegation_of_another_session() {
 /// Checks: PROTOCOL 102.
 #[test]
 fn a_session_rests_with_all_its_kept_files_and_is_asked_for_those_of_a_killed_client() {
-    let (mut r, mut holders) = (Rig::new(), Holders::default());
-    holders.enter(1, Hlc(0));
-    holders.look(&r.p, Ino(0), 1);
+    let (mut r, mut open_files) = (Rig::new(), OpenFileTable::default());
+    open_files.enter(1, Hlc(0));
+    open_files.look(&r.p, Ino(0), 1);
     let kept: Vec<Ino> = (10..10 + KEPT_FILES_MAX as u64).map(Ino).collect();
-    kept.iter().for_each(|ino| _ = holders.open(SESSION, *ino, 1 << ORDER_BITS).unwrap());
-    kept.iter().for_each(|ino| holders.note_kept(SESSION, *ino));
-    assert!(holders.inherited(SESSION, Incarnation(1)).is_empty());
-    holders.open(SESSION, Ino(2), 2 << ORDER_BITS).unwrap();
-    assert_eq!(holders.inherited(SESSION, Incarnation(2)), kept);
-    assert!(holders.rest(&r.p).is_empty(), "it has just opened a file");
+    kept.iter().for_each(|ino| _ = open_files.open(SESSION, *ino, 1 << ORDER_BITS).unwrap());
+    kept.iter().for_each(|ino| open_files.note_kept(SESSION, *ino));
+    assert!(open_files.inherited(SESSION, Incarnation(1)).is_empty());
+    open_files.open(SESSION, Ino(2), 2 << ORDER_BITS).unwrap();
+    assert_eq!(open_files.inherited(SESSION, Incarnation(2)), kept);
+    assert!(open_files.rest(&r.p).is_empty(), "it has just opened a file");
     for right in [KEPT_FILES_MAX + 1, 1] {
-        r.internal(Internal::Rest { sessions: holders.rest(&r.p) }).unwrap();
+        r.internal(Internal::Rest { sessions: open_files.rest(&r.p) }).unwrap();
         let logged = crate::snapshot::round_trip(&r.p).earlier_sessions(r.stamp()).remove(0).held;
         assert_eq!(logged.map(|(inos, _)| inos.len()), Some(right));
-        holders.answered(SESSION, &kept, 3 << ORDER_BITS);
+        open_files.replied(SESSION, &kept, 3 << ORDER_BITS);
     }
 }

@@ -1,14 +1,8 @@
 //! rename within a partition.
 
 use crate::util::*;
-use fusefs_meta_state::{InternalReply, WritePlan, level_of};
-use fusefs_types::{
-    FileKind, FsError, Ino, PartitionId, SessionId, Time,
-    command::Body,
-    ops::RenameMode::*,
-    ops::*,
-    txn::{Internal, TxnId, TxnMessage, TxnPart, TxnStep},
-};
+use fusefs_meta_state::{InternalReply, WritePlan};
+use fusefs_types::{FileKind, FsError, Ino, Time, ops::RenameMode::*, ops::*, txn::Internal};
 
 #[test]
 fn moves_and_replaces() {
@@ -105,7 +99,7 @@ fn a_whiteout_takes_the_old_name() {
     r.clean();
 }
 
-/// Below feature level 4 a replica may be of an earlier version, which refuses this. All must answer the same.
+/// Below feature level 4 a replica may be of an earlier version, which refuses this. All must give the same reply.
 #[test]
 fn names_are_exchanged_over_partitions_from_feature_level_4_on() {
     let mut r = Rig::new();
@@ -119,37 +113,11 @@ fn names_are_exchanged_over_partitions_from_feature_level_4_on() {
         let (caller, write) = (r.caller(), Write::Rename(exchange.clone()));
         r.internal(Internal::TxnBegin { caller, write, spill_to: None }).unwrap()
     };
-    let refused = InternalReply::Answer { op: None, result: Err(FsError::Invalid) };
+    let refused = InternalReply::Reply { op: None, result: Err(FsError::Invalid) };
     assert_eq!((begin(&mut r), r.p.txn_counts()), (refused, (0, 0)));
     r.internal(Internal::SetLevel { level: 4 }).unwrap();
     assert_eq!(plan(&r), WritePlan::Transaction);
     assert!(matches!(begin(&mut r), InternalReply::Begun(_)));
-}
-
-/// Their leader must not log these below feature level 4: the earlier version stops there, or refuses the rename.
-#[test]
-fn whiteouts_and_exchanged_names_are_logged_from_feature_level_4_on() {
-    let rename =
-        |mode| Write::Rename(Rename { parent: ROOT, name: name("f"), new_parent: ROOT, new_name: name("g"), mode });
-    let mut r = Rig::new();
-    let mut levels = |mode| {
-        let caller = r.caller();
-        let begin = Internal::TxnBegin { caller: caller.clone(), write: rename(mode), spill_to: None };
-        [Body::Client(caller, rename(mode)), Body::Internal(begin)].map(|body| level_of(&body))
-    };
-    assert_eq!(levels(Whiteout { uid: 0, gid: 0, no_replace: false }), [4, 4]);
-    assert_eq!([levels(Replace), levels(Exchange)], [[1, 1], [1, 1]], "each replica answers these the same");
-    let step = |step| {
-        let txn = TxnId { coordinator: PartitionId(2), seq: 1 };
-        let message = TxnMessage { txn, part: 0, floor: 1, session: SessionId(1), project: 0, step };
-        level_of(&Body::Internal(Internal::Txn(message)))
-    };
-    let (parent, name, kind) = (ROOT, name("f"), FileKind::Regular);
-    let exchange = TxnPart::Exchange { parent, name: name.clone(), had: Ino(0), child: Ino(7), kind };
-    let steps = [TxnStep::Prepare(exchange.clone()), TxnStep::Execute(exchange.clone()), TxnStep::Commit(exchange)];
-    assert_eq!(steps.map(step), [4, 4, 4]);
-    let insert = TxnPart::Insert { parent, name, child: Ino(7), kind, replace: true };
-    assert_eq!([TxnStep::Execute(insert), TxnStep::Abort(parent.into())].map(step), [1, 1]);
 }
 
 #[test]

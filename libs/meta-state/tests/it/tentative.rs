@@ -19,10 +19,10 @@ fn view(shadow: &Shadow, inos: &[Ino], names: &[&str]) -> Vec<(bool, Vec<Option<
     inos.iter().copied().map(about).collect()
 }
 
-/// Checks that no question sees a tentative operation, and that nothing of it remains when it is taken back. It
+/// Checks that no query sees a tentative operation, and that nothing of it remains when it is taken back. It
 /// asks about the inodes of the operation and some other `dirs`.
 pub fn try_and_take_back(shadow: &mut Shadow, told: Hlc, write: &Write, dirs: &[Ino], names: &[&str]) {
-    let (before, Some(first)) = (shadow.clone(), shadow.try_answer(told, write)) else { return };
+    let (before, Some(first)) = (shadow.clone(), shadow.try_reply(told, write)) else { return };
     let mut inos: Vec<Ino> = write.effect().directories().chain(write.inodes()).collect();
     inos.extend(dirs.iter().take(3));
     match &first.result {
@@ -36,6 +36,6 @@ pub fn try_and_take_back(shadow: &mut Shadow, told: Hlc, write: &Write, dirs: &[
     shadow.take_back();
     assert!(!shadow.confirm());
     assert_eq!((view(shadow, &inos, names), shadow.memory()), (wanted, before.memory()), "{write:?} is taken back");
-    let again = shadow.answer(told, write).unwrap();
+    let again = shadow.reply(told, write).unwrap();
     assert_eq!((again.result, again.op), (first.result, first.op));
 }

@@ -26,8 +26,8 @@ fn listed(p: &Partition, uid: u32) -> Vec<RemovedName> {
     }
 }
 
-fn recall(id: RemovedId, uid: u32, to: Option<(Ino, &str)>) -> Write {
-    Write::Recall(Recall { id, uid, to: to.map(|(dir, s)| (dir, name(s))) })
+fn untrash(id: RemovedId, uid: u32, to: Option<(Ino, &str)>) -> Write {
+    Write::Untrash(Untrash { id, uid, to: to.map(|(dir, s)| (dir, name(s))) })
 }
 
 /// An inode as it must be.
@@ -153,8 +153,8 @@ impl History {
     /// Gives a removed name back, also one that was given up before.
     fn restore(&mut self, id: RemovedId, dir: Ino, s: &str) {
         let possible = self.kept.contains_key(&id) && self.lives(dir) && self.at(dir, s).is_none();
-        assert!(self.rig.write(recall(id, 11, Some((dir, s)))).is_err(), "another user's");
-        let done = self.rig.write(recall(id, 10, Some((dir, s))));
+        assert!(self.rig.write(untrash(id, 11, Some((dir, s)))).is_err(), "another user's");
+        let done = self.rig.write(untrash(id, 10, Some((dir, s))));
         assert_eq!(done.is_ok(), possible, "{done:?}");
         if possible {
             self.named(id.ino, dir, s);
@@ -202,7 +202,7 @@ impl History {
             }
             9 => {
                 let Some(id) = self.kept.keys().nth(x[4] as usize).copied() else { return };
-                self.rig.write(recall(id, 0, None)).unwrap();
+                self.rig.write(untrash(id, 0, None)).unwrap();
                 self.kept.remove(&id);
             }
             10 => self.now += [100, 1_000, 30_000, 100_000][x[4] as usize % 4],
@@ -273,7 +273,7 @@ proptest! {
 fn a_kept_file_that_is_freed_nevertheless_is_missed() {
     let is_well = |faults| {
         let mut history = History::new();
-        history.rig.p.plant(faults);
+        history.rig.p.inject(faults);
         history.make(ROOT, "a", false);
         history.rig.clock += 11_000_000_000;
         history.remove(ROOT, "a");
@@ -336,11 +336,11 @@ fn a_marked_name_never_comes_back() {
     r.clock += 11_000_000_000;
     r.unlink(ROOT, "f").unwrap();
     let id = listed(&r.p, 0)[0].id;
-    r.write(recall(id, 10, None)).unwrap();
+    r.write(untrash(id, 10, None)).unwrap();
     let mut commands = 0;
     while r.p.inode(f).is_ok() {
         commands += 1;
-        assert_eq!(err(r.write(recall(id, 0, Some((ROOT, "f"))))), FsError::NotFound);
+        assert_eq!(err(r.write(untrash(id, 0, Some((ROOT, "f"))))), FsError::NotFound);
         assert_eq!((r.p.usage().trash_inodes, listed(&r.p, 0)), (1, vec![]), "it counts until it is gone");
         r.internal(Internal::FreeUnheld { inos: vec![f], term: 1 }).unwrap();
     }
@@ -362,12 +362,12 @@ fn an_immutable_file_with_other_names_gets_none_back() {
     flag(&mut r, change(0, IMMUTABLE));
     let id = listed(&r.p, 0)[0].id;
     for to in [Some((ROOT, "f")), None] {
-        assert_eq!(err(r.write(recall(id, 0, to))), FsError::NotPermitted);
+        assert_eq!(err(r.write(untrash(id, 0, to))), FsError::NotPermitted);
     }
     flag(&mut r, change(IMMUTABLE, 0));
     r.unlink(ROOT, "g").unwrap();
     flag(&mut r, change(0, IMMUTABLE)); // by a process that has it open
-    r.write(recall(id, 10, Some((ROOT, "f")))).unwrap();
+    r.write(untrash(id, 10, Some((ROOT, "f")))).unwrap();
     assert_eq!((r.attr(f).nlink, r.attr(f).flags, err(r.unlink(ROOT, "f"))), (1, IMMUTABLE, FsError::NotPermitted));
     r.clean();
 }
@@ -417,9 +417,9 @@ impl Pair {
                 other => panic!("{other:?}"),
             };
         }
-        let mut answer = self.internal(at, Internal::TxnBegin { caller, write, spill_to })?;
+        let mut response = self.internal(at, Internal::TxnBegin { caller, write, spill_to })?;
         loop {
-            if let InternalReply::Answer { result, .. } = answer {
+            if let InternalReply::Reply { result, .. } = response {
                 return result;
             }
             let Some(Work::SendTxn(msg)) = self.p[at].txn_work().into_iter().next() else { panic!("nothing to do") };
@@ -433,7 +433,7 @@ impl Pair {
                 Ok(reply) if !asks => Internal::TxnFinished { txn, part, reply },
                 result => Internal::TxnPrepared { txn, part, result },
             };
-            answer = self.internal(at, next).unwrap();
+            response = self.internal(at, next).unwrap();
         }
     }
     fn unlink(&mut self, s: &str, directory: bool) -> RemovedId {
@@ -465,7 +465,7 @@ fn names_come_back_over_partitions() {
 
     let [f, d] = [("f", false), ("d", true)].map(|(s, directory)| pair.unlink(s, directory));
     assert_eq!((pair.links(file.ino), pair.links(dir.ino), pair.links(ROOT)), (0, 0, 2));
-    let back = |pair: &mut Pair, id, uid, s: &str| pair.write(recall(id, uid, Some((ROOT, s))), None);
+    let back = |pair: &mut Pair, id, uid, s: &str| pair.write(untrash(id, uid, Some((ROOT, s))), None);
     assert_eq!(back(&mut pair, f, 11, "f"), Err(FsError::NotPermitted));
     for (id, s, links) in [(f, "f", 1), (d, "d", 2)] {
         let Ok(WriteReply::Linked { attr, parent }) = back(&mut pair, id, 10, s) else { panic!("{s}") };
@@ -497,12 +497,12 @@ fn names_come_back_into_another_tree_over_partitions() {
         Ok(WriteReply::Created { attr, .. }) => attr.ino,
         other => panic!("{other:?}"),
     };
-    let top = made(pair.write(create(ROOT, "q", NewNode::Directory), Some(RangeKey::from(ROOT))));
+    let root_dir = made(pair.write(create(ROOT, "q", NewNode::Directory), Some(RangeKey::from(ROOT))));
     let dir = made(pair.write(create(ROOT, "d", NewNode::Directory), Some(RangeKey::from(Ino(1000)))));
     let file = made(pair.write(create(dir, "f", NewNode::File), None));
     let limit = Some(Amount { bytes: 0, inodes: 9 });
-    pair.internal(0, Internal::Quota(QuotaStep::Limit { top, limit })).unwrap();
-    pair.internal(0, Internal::Quota(QuotaStep::Top { top, project: 1 })).unwrap();
+    pair.internal(0, Internal::Quota(QuotaStep::Limit { root_dir, limit })).unwrap();
+    pair.internal(0, Internal::Quota(QuotaStep::RootDir { root_dir, project: 1 })).unwrap();
     let used = |pair: &Pair| match pair.p[1].read(SESSION, &Read::Quotas { project: 1 }) {
         Ok(ReadReply::Quotas(trees)) => trees[0].used.inodes,
         other => panic!("{other:?}"),
@@ -511,12 +511,12 @@ fn names_come_back_into_another_tree_over_partitions() {
         pair.write(Write::Unlink(Unlink { parent, name: name(s), directory: false }), None).unwrap();
         listed(&pair.p[1], 0).into_iter().find(|n| n.name == name(s)).unwrap().id
     };
-    let back = |pair: &mut Pair, id, to| pair.write(recall(id, 10, Some((to, "f"))), None).map(drop);
+    let back = |pair: &mut Pair, id, to| pair.write(untrash(id, 10, Some((to, "f"))), None).map(drop);
 
     let id = unlink(&mut pair, dir, "f");
-    back(&mut pair, id, top).unwrap();
+    back(&mut pair, id, root_dir).unwrap();
     assert_eq!((pair.p[1].inode(file).unwrap().project, used(&pair)), (1, 1));
-    let id = unlink(&mut pair, top, "f");
+    let id = unlink(&mut pair, root_dir, "f");
     assert_eq!(used(&pair), 0);
     back(&mut pair, id, dir).unwrap();
     assert_eq!((pair.p[1].inode(file).unwrap().project, used(&pair)), (0, 0));
@@ -524,10 +524,65 @@ fn names_come_back_into_another_tree_over_partitions() {
     // Its other name stays outside.
     pair.write(Write::Link(Link { ino: file, parent: dir, name: name("g") }), None).unwrap();
     let id = unlink(&mut pair, dir, "f");
-    assert_eq!(back(&mut pair, id, top), Err(FsError::CrossDevice));
+    assert_eq!(back(&mut pair, id, root_dir), Err(FsError::CrossDevice));
     back(&mut pair, id, dir).unwrap();
     assert_eq!(pair.links(file), 2);
     let reports = pair.p.each_ref().map(Partition::fsck);
     assert_eq!(fusefs_meta_state::fsck_volume(&reports), Vec::<String>::new());
     assert_eq!(pair.p.each_ref().map(|p| p.txn_counts()), [(0, 0); 2]);
+}
+
+/// A rig whose trash has a directory, a subdirectory, and three files of 100 bytes that were in that.
+fn removed_tree() -> Rig {
+    let mut rig = Rig::new();
+    rig.internal(Internal::SetLevel { level: FEATURE_LEVEL }).unwrap();
+    let root_dir = rig.mkdir(ROOT, "top");
+    let below = rig.mkdir(root_dir, "below");
+    for file in &NAMES[..3] {
+        let ino = rig.file(below, file);
+        rig.commit(ino, 0, vec![inline(0, &[7; 100])]).unwrap();
+    }
+    rig.internal(Internal::SetTrash { keep_ms: KEEP_MS, generation: 1 }).unwrap();
+    NAMES[..3].iter().for_each(|file| _ = rig.unlink(below, file).unwrap());
+    rig.rmdir(root_dir, "below").unwrap();
+    rig.rmdir(ROOT, "top").unwrap();
+    rig
+}
+
+fn names_after(rig: &mut Rig, command: Internal) -> Vec<String> {
+    rig.internal(command).unwrap();
+    rig.clean();
+    listed(&rig.p, 0).iter().map(|n| String::from_utf8_lossy(n.name.as_bytes()).into()).collect()
+}
+
+/// Checks: SEMANTICS trash.
+#[test]
+fn an_early_purge_keeps_the_directories_of_what_it_keeps() {
+    let mut rig = removed_tree();
+    let bytes = |bytes| Internal::ShrinkTrash { names: u64::MAX, bytes };
+    let left = rig.p.usage().trash_bytes * 2 / 3;
+    assert_eq!(names_after(&mut rig, bytes(left)), ["top", "below", "b", "c"]);
+    assert_eq!(names_after(&mut rig, Internal::ShrinkTrash { names: 3, bytes: u64::MAX }), ["top", "below", "c"]);
+    let kept = listed(&rig.p, 0);
+    assert!(kept.iter().all(|n| n.left_ms == KEEP_MS), "{kept:?}");
+    for n in kept {
+        rig.write(Write::Untrash(Untrash { id: n.id, uid: 0, to: Some((n.parent, n.name)) })).unwrap();
+    }
+    let below = rig.lookup(rig.lookup(ROOT, "top").unwrap(), "below").unwrap();
+    assert_eq!(rig.content(rig.lookup(below, "c").unwrap()), [7; 100]);
+    rig.clean();
+}
+
+#[test]
+fn spared_directories_expire_and_go_when_nothing_else_is_left() {
+    let everything = || Internal::ShrinkTrash { names: 0, bytes: u64::MAX };
+    let mut rig = removed_tree();
+    assert_eq!(names_after(&mut rig, everything()), ["top", "below"]);
+    assert_eq!(names_after(&mut rig, Internal::ShrinkTrash { names: u64::MAX, bytes: 0 }), ["top", "below"]);
+    assert!(names_after(&mut rig, everything()).is_empty());
+
+    let mut rig = removed_tree();
+    assert_eq!(names_after(&mut rig, everything()), ["top", "below"]);
+    let expired = (1..100).find(|_| names_after(&mut rig, Internal::AgeTrash { term: 1, ms: 1_000 }).is_empty());
+    assert!(expired.is_some_and(|seconds| seconds >= KEEP_MS / 1_000), "{expired:?}");
 }

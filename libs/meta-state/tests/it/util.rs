@@ -184,7 +184,7 @@ impl Rig {
     /// The bytes from `from` up to `to` or the end.
     pub fn content_at(&self, ino: Ino, from: u64, to: u64) -> Vec<u8> {
         let (mut extents, mut at, mut attr) = (Vec::new(), from, None);
-        // An answer ends where a message is full.
+        // A reply ends where a message is full.
         while attr.is_none() || at < to {
             let Ok(ReadReply::Extents { attr: now, extents: more, end, .. }) =
                 self.read(Read::Extents { ino, offset: at, len: to - at, data: true })

@@ -113,6 +113,14 @@ pub fn connect_client(point: &Path) -> io::Result<OwnedFd> {
     }
 }
 
+/// The journals with pending changes that mounts at `point` have left and no process serves, the parked ones included.
+pub fn left_journals(point: &Path) -> Vec<PathBuf> {
+    let Ok(root) = state_root() else { return Vec::new() };
+    let states = (0..GENERATIONS).map(|n| root.join(key(point, n))).filter(|state| state.is_dir());
+    let all = states.flat_map(|state| places::parked_in(&state).into_iter().chain([state]));
+    all.filter(|dir| !places::in_use(dir) && !super::journal::is_empty(dir)).collect()
+}
+
 /// Runtime directories of live mounts at `point`, the newest last.
 pub fn find(point: &Path) -> Vec<PathBuf> {
     runtimes(point)

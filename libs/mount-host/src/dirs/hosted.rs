@@ -1,5 +1,5 @@
-//! How commands beside a node plugin find its mounts: a directory of symbolic links. One for people has the volume's ID
-//! as its name and leads to the mount point. A hidden one leads to the directory of the mount host.
+//! How commands beside a node plugin find its mounts: a directory of symbolic links. A link for users has the volume's
+//! ID as its name and leads to the mount point. A hidden one leads to the directory of the mount host.
 
 use super::{
     paths::{client_socket, key, make},

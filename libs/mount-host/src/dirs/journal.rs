@@ -122,6 +122,7 @@ pub(crate) fn remove(state: &Path) {
     for n in 0..FILES {
         let _ = std::fs::remove_file(path(state, n)); // made again by the next mount
     }
+    let _ = std::fs::remove_file(super::copied::path(state)); // mostly there is none
 }
 
 #[cfg(test)]

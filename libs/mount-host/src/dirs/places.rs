@@ -5,7 +5,7 @@
 
 pub use super::paths::Claim;
 use super::{
-    journal,
+    copied, journal,
     paths::{self, client_socket, keeper_socket, supervisor_socket},
     sockets::runtime_roots,
 };
@@ -37,12 +37,10 @@ const SILENT_MS: u64 = 5_000;
 const GONE_MS: u64 = 1_000;
 /// Between two looks at a directory in use; nothing tells when its lock is free.
 const LOOK_MS: u8 = 20;
-/// A shorter wait is not worth a word.
+/// A shorter wait is not worth a message.
 const TELL_MS: u64 = 1_000;
 /// Names of parked journals begin like this.
 const PARKED: &str = "parked-";
-/// Earlier releases left this file beside a journal whose volume was mounted twice on the machine.
-const SHARED: &str = "shared";
 /// File in a state directory: see [`mark_private`].
 const PRIVATE: &str = "private";
 /// File beside a journal: the machine on which its mount is.
@@ -65,7 +63,7 @@ pub enum Occupant {
     /// Processes that will be gone soon: those of an unmounted mount with its last data, or a client that writes what
     /// an earlier mount left there.
     Passing,
-    /// Processes that do not answer: a mount that is just starting or being taken over, or one that is stopped or in a
+    /// Processes that do not respond: a mount that is just starting or being taken over, or one that is stopped or in a
     /// container. A new mount waits so many ms for them; then they count as a living mount.
     Silent(u64),
 }
@@ -138,7 +136,7 @@ fn reason(found: &Occupant, waited_ms: u64) -> Option<&'static str> {
     }
 }
 
-/// Whether the kernel connection of a mount lives; None = keeper and supervisor are gone or do not answer.
+/// Whether the kernel connection of a mount lives; None = keeper and supervisor are gone or do not respond.
 fn connected(runtime: &Path, state: &Path) -> Option<bool> {
     // After the mount's end another one may have got the runtime directory.
     if read_path(&runtime.join(STATE)).is_some_and(|of| !same(&of, state)) {
@@ -164,9 +162,12 @@ pub fn note_writing(claim: &Claim) -> io::Result<()> {
 /// Whether a mount of another machine has, or had, a state directory in a home that both machines see. Its processes
 /// cannot be asked, and locks of some network file systems end at the machine.
 pub fn elsewhere(state: &Path) -> bool {
-    if geteuid().is_root() {
-        return false; // its directories are this machine's, also when a container with another number looks
-    }
+    // Root's directories are this machine's, also when a container with another number looks.
+    !geteuid().is_root() && has_other_machine_id(state)
+}
+
+/// Whether a state directory has a journal, and its last mount saw another machine ID.
+pub fn has_other_machine_id(state: &Path) -> bool {
     let noted = std::fs::read(state.join(MACHINE)).unwrap_or_default();
     let own = std::fs::read(MACHINE_ID).unwrap_or_default();
     !noted.is_empty() && !own.is_empty() && noted != own && journal::path(state, 0).exists()
@@ -174,6 +175,10 @@ pub fn elsewhere(state: &Path) -> bool {
 
 /// Notes in both directories of a mount where the other one is.
 pub(super) fn connect(dirs: &paths::Dirs, claim: &Claim) -> io::Result<()> {
+    // The client decides about the journal later, when the other ID is overwritten.
+    if let Some(header) = has_other_machine_id(&dirs.state).then(|| owner(&dirs.state)).flatten() {
+        copied::mark(&dirs.state, header.mount)?;
+    }
     let machine = std::fs::read(MACHINE_ID).unwrap_or_default();
     std::fs::write(dirs.state.join(MACHINE), machine)?;
     claim.set_len(0)?;
@@ -202,7 +207,7 @@ fn read_path(file: &Path) -> Option<PathBuf> {
     Some(PathBuf::from(OsStr::from_bytes(&bytes)))
 }
 
-/// Whether a mount may take a runtime directory: no process answers there, and no client lives that would start keeper
+/// Whether a mount may take a runtime directory: no process responds there, and no client lives that would start keeper
 /// and supervisor there again.
 pub(super) fn runtime_free(runtime: &Path) -> bool {
     answers_nobody(runtime)
@@ -323,7 +328,6 @@ pub fn remove_journal(dir: &Path) {
     // The space is free at once, although a process may still have the files open.
     open(dir).into_iter().flatten().for_each(|f| drop(f.set_len(0)));
     journal::remove(dir);
-    let _ = std::fs::remove_file(dir.join(SHARED)); // mostly there is none
     if is_parked(dir) {
         for file in [paths::LOCK, DAYS] {
             let _ = std::fs::remove_file(dir.join(file)); // else its directory stays

@@ -13,13 +13,13 @@ use std::{
 /// File in a state directory: path of the mount point that is unwritable because of a mount of ours.
 const PROTECTED: &str = "protected";
 
-/// Notes that the mount which works in `state` answers for its protected mount point.
+/// Notes that the mount which works in `state` is responsible for its protected mount point.
 pub(crate) fn note(state: &Path, point: &Path) {
     let _ = std::fs::write(state.join(PROTECTED), point.as_os_str().as_bytes()); // cleared by hand then
 }
 
 /// Whether an earlier mount has protected a mount point: one that was killed, or that was detached and is still in use.
-/// The next mount there finds the directory unwritable already, and answers for it, too.
+/// The next mount there finds the directory unwritable already, and is responsible for it, too.
 pub(crate) fn is_noted(point: &Path) -> bool {
     !notes(point).is_empty()
 }

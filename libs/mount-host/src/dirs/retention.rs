@@ -1,5 +1,5 @@
-//! Parked journals hold data that is nowhere else, and up to 256 MiB of disk each by default. A supervisor removes them
-//! after a number of days, and says so.
+//! Parked journals hold data that is nowhere else, and up to 256 MiB of disk each by default. With `--keep-parked`, a
+//! supervisor removes them after a number of days, and says so.
 //!
 //! Days are counted, not computed: a supervisor must see each of them. So a clock that jumps by years adds one day.
 
@@ -24,7 +24,7 @@ pub fn days(dir: &Path) -> u32 {
     fs::read_to_string(dir.join(DAYS)).ok().and_then(|t| t.trim().parse().ok()).unwrap_or(0)
 }
 
-/// [`look`] on a thread of its own: a directory may lie on a disk that does not answer.
+/// Runs [`look`] on a thread of its own: a directory may lie on a disk that does not respond.
 pub fn look_aside(keep: u32) {
     static LOOKING: AtomicBool = AtomicBool::new(false);
     if LOOKING.swap(true, Ordering::AcqRel) {

@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Where sockets of this user's mounts may be, also of those that earlier versions made.
+/// Where sockets of this user's mounts may be.
 pub(crate) fn runtime_roots() -> Vec<PathBuf> {
     if geteuid().is_root() { vec![runtime_root()] } else { roots() }
 }
@@ -27,9 +27,7 @@ pub(super) fn runtime_root() -> PathBuf {
 
 /// Directories in which an ordinary user's mount may have its sockets, those for new mounts first.
 fn roots() -> Vec<PathBuf> {
-    // Mounts of earlier versions have their sockets there.
-    let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|p| p.is_absolute());
-    for_new().into_iter().chain(runtime.map(|p| p.join("fusefs"))).chain(in_account_home()).collect()
+    for_new().into_iter().chain(in_account_home()).collect()
 }
 
 /// The place in the home directory of the user's account, if `$HOME` is not set: umount(8) removes it for its helpers.

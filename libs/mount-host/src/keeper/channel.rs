@@ -1,4 +1,4 @@
-//! Typed calls to a keeper, or to a supervisor, which keeps the same items and answers the same messages.
+//! Typed calls to a keeper, or to a supervisor, which keeps the same items and replies to the same messages.
 
 use super::{
     protocol::{MESSAGE_BYTES_MAX, Message},
@@ -17,7 +17,7 @@ use std::{
 };
 
 /// How long the other process may take. It only copies a few bytes, and a stopped one must not stop its callers.
-pub const ANSWER_MS: u16 = 2_000;
+pub const REPLY_MS: u16 = 2_000;
 
 /// A connection that carries messages.
 #[derive(Debug)]
@@ -65,21 +65,21 @@ impl Channel {
         }
         self.receive()?.ok_or_else(|| io::ErrorKind::ConnectionReset.into())
     }
-    /// Sends a question and waits for the answer. Refusals are errors.
+    /// Sends a request and waits for the reply. Refusals are errors.
     pub fn call(&self, message: &Message, fds: &[BorrowedFd<'_>]) -> io::Result<(Message, Vec<OwnedFd>)> {
-        self.call_within(message, fds, ANSWER_MS)
+        self.call_within(message, fds, REPLY_MS)
     }
     fn call_within(&self, message: &Message, fds: &[BorrowedFd<'_>], ms: u16) -> io::Result<(Message, Vec<OwnedFd>)> {
         self.send(message, fds)?;
         match self.receive_within(ms)? {
             (Message::Error(text), _) => Err(io::Error::other(text)),
-            answer => Ok(answer),
+            reply => Ok(reply),
         }
     }
 
     /// Hands an item over. After Ok the other process has it, and the caller may drop its copy.
     pub fn put(&self, name: &str, item: &KeptItem) -> io::Result<()> {
-        self.put_within(name, item, ANSWER_MS)
+        self.put_within(name, item, REPLY_MS)
     }
     /// As [`Channel::put`]; after `ms` it is not known whether the other process has it.
     pub fn put_within(&self, name: &str, item: &KeptItem, ms: u16) -> io::Result<()> {
@@ -149,8 +149,8 @@ impl Channel {
     }
 }
 
-fn expect_ok(answer: Message) -> io::Result<()> {
-    if answer == Message::Ok { Ok(()) } else { Err(unexpected()) }
+fn expect_ok(reply: Message) -> io::Result<()> {
+    if reply == Message::Ok { Ok(()) } else { Err(unexpected()) }
 }
 
 fn unexpected() -> io::Error {

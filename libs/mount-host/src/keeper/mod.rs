@@ -2,10 +2,12 @@
 //! die (PROTOCOL 42). It knows no flags, no policy and no network.
 
 mod channel;
+mod heartbeat;
 pub mod protocol;
 pub mod server;
 mod shrink;
 mod store;
 
-pub use channel::{ANSWER_MS, Channel};
+pub use channel::{Channel, REPLY_MS};
+pub use heartbeat::Heartbeat;
 pub use store::{KeptItem, Store};

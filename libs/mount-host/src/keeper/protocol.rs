@@ -16,7 +16,7 @@ pub const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 pub const NAME_BYTES_MAX: usize = 64;
 /// Longest value of an item.
 pub const ITEM_BYTES_MAX: usize = 48 * 1024;
-/// Most items of one mount, and most names in one answer.
+/// Most items of one mount, and most names in one reply.
 pub const ITEMS_MAX: usize = 64;
 /// Most arguments of a watched command.
 pub const ARGS_MAX: usize = 256;
@@ -31,53 +31,53 @@ pub struct MalformedMessage;
 /// One message. Fds travel beside it; which ones is said at each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// Keep this item (replacing the one of that name); at most one fd. Answer: `Ok`; then the sender may drop its own.
+    /// Keep this item (replacing the one of that name); at most one fd. Reply: `Ok`; then the sender may drop its own.
     Put {
         /// Name.
         name: String,
         /// Value, opaque.
         bytes: Vec<u8>,
     },
-    /// Answer: `Item` with its fd, or `Missing`.
+    /// Reply: `Item` with its fd, or `Missing`.
     Get {
         /// Name.
         name: String,
     },
-    /// Answer: `Names`.
+    /// Reply: `Names`.
     List,
-    /// As `List`, for a node keeper with many mounts: the names after this one. Answer: `Names`, empty at the end.
+    /// As `List`, for a node keeper with many mounts: the names after this one. Reply: `Names`, empty at the end.
     ListAfter {
         /// A name; `-` comes before all others.
         name: String,
     },
-    /// Forget an item. Answer: `Ok`.
+    /// Forget an item. Reply: `Ok`.
     Remove {
         /// Name.
         name: String,
     },
     /// Start this command again when the process behind the first fd ends. Fds: pidfd, executable, and optionally what
-    /// becomes its standard input. Answer: `Ok`.
+    /// becomes its standard input. Reply: `Ok`.
     Watch {
         /// Arguments after the program's name.
         args: Vec<Vec<u8>>,
     },
-    /// To the keeper: close all fds and end. To a mount host: close them, and wait for another mount. Answer: `Ok`.
+    /// To the keeper: close all fds and end. To a mount host: close them, and wait for another mount. Reply: `Ok`.
     End,
-    /// To the supervisor: a client is there. It may not have the journal yet. No answer.
+    /// To the supervisor: a client is there. It may not have the journal yet. No reply.
     Hello,
     /// To the supervisor: replace the client by the executable whose fd comes along, and start the old executable again
-    /// if the new client does not serve in time. Answer when decided: `Ok` or `Error`.
+    /// if the new client does not serve in time. Reply when decided: `Ok` or `Error`.
     Upgrade {
         /// How long the new client may take.
         timeout_ms: u32,
     },
-    /// To a mount host that has all items of a mount: start a client for it. Answer: `Ok`.
+    /// To a mount host that has all items of a mount: start a client for it. Reply: `Ok`.
     Begin,
-    /// To the client: are you alive? Answer: `Pong` with the same number.
+    /// To the client: are you alive? Reply: `Pong` with the same number.
     Ping(u64),
     /// Yes.
     Pong(u64),
-    /// To the client: its mount host ends, so commit what is pending and return the delegations. Answer: `Settled`.
+    /// To the client: its mount host ends, so commit what is pending and return the delegations. Reply: `Settled`.
     Settle {
         /// How long the client may take.
         timeout_ms: u32,

@@ -5,6 +5,7 @@
 
 use super::{
     channel::Channel,
+    heartbeat::{HEARTBEAT, HeartbeatWatch},
     protocol::{FDS_MAX, MESSAGE_BYTES_MAX, Message},
     store::Store,
 };
@@ -52,9 +53,10 @@ struct Keeper {
     /// Connection of the process that started the keeper, while it lasts.
     first: Option<RawFd>,
     store: Store,
-    /// A node keeper: it starts no process, and ends only with its own.
+    /// A node keeper: it starts no supervisor, and ends only with its process.
     shared: bool,
     guard: Option<Guard>,
+    heartbeat: HeartbeatWatch,
     backoff_ms: u32,
     /// When a dead supervisor is started again.
     restart_at_ms: Option<u64>,
@@ -88,6 +90,7 @@ fn serve(socket: &Path, first: Option<OwnedFd>, store: Store, shared: bool) -> i
         store,
         shared,
         guard: None,
+        heartbeat: HeartbeatWatch::new(socket),
         backoff_ms: BACKOFF_MS.0,
         restart_at_ms: None,
         touched: true,
@@ -107,7 +110,7 @@ fn serve(socket: &Path, first: Option<OwnedFd>, store: Store, shared: bool) -> i
 
 impl Keeper {
     fn turn(&mut self, buffer: &mut [u8]) -> io::Result<()> {
-        let wait = match self.restart_at_ms {
+        let wait = match self.restart_at_ms.into_iter().chain(self.heartbeat.look_at_ms).min() {
             Some(at) => PollTimeout::from(u16::try_from(at.saturating_sub(now_ms())).unwrap_or(u16::MAX)),
             None if self.touched => PollTimeout::from(IDLE_MS),
             None => PollTimeout::NONE,
@@ -117,6 +120,8 @@ impl Keeper {
         let admits = if self.is_whole() { PollFlags::POLLIN } else { PollFlags::empty() };
         fds.push(PollFd::new(self.listener.as_fd(), admits));
         fds.extend(guard.map(|g| PollFd::new(g.pidfd.as_fd(), PollFlags::POLLIN)));
+        let is_guarded = guard.is_some();
+        fds.extend(self.heartbeat.fd().map(|timer| PollFd::new(timer, PollFlags::POLLIN)));
         match poll(&mut fds, wait) {
             Ok(n) => self.touched = n > 0,
             Err(nix::errno::Errno::EINTR) => {}
@@ -143,10 +148,11 @@ impl Keeper {
         if ready.get(connections) == Some(&true) {
             self.admit()?;
         }
-        if ready.get(connections + 1) == Some(&true) {
+        if is_guarded && ready.get(connections + 1) == Some(&true) {
             self.supervisor_died();
         }
         self.restart_if_due();
+        self.heartbeat.look();
         Ok(())
     }
 
@@ -170,12 +176,16 @@ impl Keeper {
         if fds.len() > FDS_MAX {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        if let Some((answer, fd)) = self.store.answer(&message, &mut fds) {
-            return self.connections[i].send(&answer, fd.as_slice());
+        if matches!(&message, Message::Put { name, .. } if name == HEARTBEAT) {
+            self.heartbeat.watch(fds.pop());
+            return self.connections[i].send(&Message::Ok, &[]);
         }
-        let answer = match message {
+        if let Some((reply, fd)) = self.store.reply(&message, &mut fds) {
+            return self.connections[i].send(&reply, fd.as_slice());
+        }
+        let reply = match message {
             Message::Watch { .. } | Message::End if self.shared => {
-                Message::Error("a node keeper starts no process, and ends only when it is killed".into())
+                Message::Error("a node keeper starts no supervisor, and ends only when it is killed".into())
             }
             Message::Watch { args } => self.watch(args, fds),
             Message::End => {
@@ -184,7 +194,7 @@ impl Keeper {
             }
             _ => return Err(io::ErrorKind::InvalidData.into()),
         };
-        self.connections[i].send(&answer, &[])
+        self.connections[i].send(&reply, &[])
     }
 
     fn watch(&mut self, args: Vec<Vec<u8>>, fds: Vec<OwnedFd>) -> Message {
@@ -270,12 +280,12 @@ mod tests {
         ours.put("binary", &item(1)).unwrap();
         let client = Channel::connect(&socket).unwrap();
         client.send(&Message::Get { name: "journal.0".into() }, &[]).unwrap();
-        // The keeper looks at all its connections before each of these answers.
+        // The keeper looks at all its connections before each of these replies.
         (2..9).for_each(|n| ours.put("fuse", &item(n)).unwrap());
         ours.put("journal.0", &item(9)).unwrap();
         watch_this_process(&ours);
-        let answer = client.receive().unwrap().unwrap().0;
-        assert!(matches!(&answer, Message::Item { bytes } if bytes == &[9]), "{answer:?}");
+        let reply = client.receive().unwrap().unwrap().0;
+        assert!(matches!(&reply, Message::Item { bytes } if bytes == &[9]), "{reply:?}");
         client.end().unwrap();
         keeper.join().unwrap().unwrap();
     }

@@ -76,8 +76,8 @@ impl Store {
         self.items.remove(name);
     }
 
-    /// Answers the messages that are about items; None = another message. The fd belongs to the answer.
-    pub fn answer(&mut self, message: &Message, fds: &mut Vec<OwnedFd>) -> Option<(Message, Option<BorrowedFd<'_>>)> {
+    /// Replies to the messages that are about items; None = another message. The fd belongs to the reply.
+    pub fn reply(&mut self, message: &Message, fds: &mut Vec<OwnedFd>) -> Option<(Message, Option<BorrowedFd<'_>>)> {
         Some(match message {
             Message::Put { .. } if fds.len() > 1 => (Message::Error("one fd at most".into()), None),
             Message::Put { name, bytes } => {

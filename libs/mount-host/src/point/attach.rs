@@ -14,7 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A fresh mount whose INIT no client has answered yet.
+/// A fresh mount whose INIT no client has replied to yet.
 #[derive(Debug)]
 pub struct Attached {
     /// Path as the kernel names it.

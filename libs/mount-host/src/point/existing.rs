@@ -128,7 +128,7 @@ pub(super) fn detach_dead(point: &Path) -> Result<(), MountError> {
     Ok(())
 }
 
-/// Whether the kernel answers ENOTCONN, which it does at once for a dead connection. A live one may wait for a busy
+/// Whether the kernel returns ENOTCONN, which it does at once for a dead connection. A live one may wait for a busy
 /// server, so a thread of its own looks, and may stay behind.
 fn is_dead(point: &Path) -> bool {
     const PATIENCE: Duration = Duration::from_secs(2);

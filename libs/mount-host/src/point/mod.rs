@@ -22,6 +22,8 @@ mod refusals;
 mod settings;
 mod state_key;
 mod unmount;
+#[cfg(target_os = "linux")]
+pub(crate) mod utab;
 
 #[cfg(target_os = "linux")]
 pub use attach::{Attached, attach, mount_directly, raise_read_ahead, restrict};

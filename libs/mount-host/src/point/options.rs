@@ -11,7 +11,7 @@ pub struct MountFlags {
     pub noexec: bool,
     /// Reading changes no access time. The client keeps this.
     pub noatime: bool,
-    /// Each write is answered when it is committed. Not only the kernel keeps this: the client does, too.
+    /// Each write is acknowledged when it is committed. Not only the kernel keeps this: the client does, too.
     pub sync: bool,
 }
 

@@ -58,7 +58,7 @@ pub struct MountSettings {
     pub delegations: bool,
     /// Memory for replies that are cached under read leases. 0 = the mount asks for none.
     pub read_lease_bytes: u64,
-    /// A name that another mount has changed is never shown as it was before. Only the client keeps this.
+    /// The kernel trusts no name, not even under a lease. Only the client keeps this.
     pub exact_names: bool,
     /// The kernel keeps file locks, so they hold within this mount only. Settled at INIT, for all its clients.
     pub local_locks: bool,

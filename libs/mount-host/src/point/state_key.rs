@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-/// Letters of the mount point's name in the directory's name, for people.
+/// Letters of the mount point's name in the directory's name, for users.
 const LABEL_CHARS: usize = 24;
 
 /// Directory name of the mount point: a readable part and a hash of the whole path (FNV-1a: it only has to be the same

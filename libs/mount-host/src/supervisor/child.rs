@@ -3,7 +3,7 @@
 use crate::{
     dirs::Dirs,
     items::ClientRecord,
-    keeper::{Channel, Store},
+    keeper::{Channel, Heartbeat, Store},
     sys::{self, now_ms},
 };
 use std::{
@@ -58,28 +58,35 @@ pub(super) struct KeeperProcess {
     pub pidfd: OwnedFd,
     pub since_ms: u64,
     pub channel: Channel,
+    pub heartbeat: Heartbeat,
     child: Option<Child>,
 }
 
 impl KeeperProcess {
-    /// Starts a keeper. It answers on the connection that it inherits, so the supervisor need not wait for its socket.
+    /// Starts a keeper. It replies on the connection that it inherits, so the supervisor need not wait for its socket.
     pub fn start(exe: BorrowedFd<'_>, dirs: &Dirs, common: &[OsString]) -> io::Result<KeeperProcess> {
-        let (ours, theirs) = sys::pair()?;
+        let ((ours, theirs), heartbeat) = (sys::pair()?, Heartbeat::new()?);
         let mut command = sys::command(exe);
         command.arg("keeper").arg("--socket").arg(dirs.keeper_socket()).args(common);
         let child =
             command.stdin(Stdio::from(theirs)).stdout(Stdio::null()).process_group(0).current_dir("/").spawn()?;
         let pidfd = sys::pidfd(child.id())?;
-        Ok(KeeperProcess { pidfd, since_ms: now_ms(), channel: Channel::new(ours), child: Some(child) })
+        Ok(KeeperProcess { pidfd, since_ms: now_ms(), channel: Channel::new(ours), heartbeat, child: Some(child) })
     }
 
     /// Takes over the keeper that is there already.
     pub fn adopt(channel: Channel) -> io::Result<KeeperProcess> {
         let (pid, _) = sys::peer(channel.as_fd())?;
-        Ok(KeeperProcess { pidfd: sys::pidfd(pid)?, since_ms: now_ms(), channel, child: None })
+        Ok(KeeperProcess {
+            pidfd: sys::pidfd(pid)?,
+            since_ms: now_ms(),
+            channel,
+            heartbeat: Heartbeat::new()?,
+            child: None,
+        })
     }
 
-    /// Hands everything over and asks to be watched; with the last answer the keeper has it all.
+    /// Hands everything over and asks to be watched; with the last reply the keeper has it all.
     pub fn entrust(
         &self,
         store: &Store,
@@ -90,11 +97,12 @@ impl KeeperProcess {
         for (name, item) in store.iter() {
             self.channel.put(name, item)?;
         }
+        self.heartbeat.give(&self.channel)?;
         let own = sys::pidfd(std::process::id())?;
         self.channel.watch(own.as_fd(), exe, stdin, args)
     }
 
-    /// Kills a keeper that does not answer: it must not start another supervisor.
+    /// Kills a keeper that does not respond: it must not start another supervisor.
     pub fn kill(mut self) {
         if let Err(error) = sys::kill(self.pidfd.as_fd()) {
             tracing::debug!(%error, "killing the keeper");
@@ -126,7 +134,7 @@ impl KeeperProcess {
 pub(super) struct ClientArgs<'a> {
     /// Arguments for every process of the mount (logging).
     pub common: &'a [OsString],
-    /// Words for people who look at ps.
+    /// Words for users who look at ps.
     pub labels: &'a [OsString],
 }
 

@@ -6,7 +6,7 @@ use super::state::{Leaving, Supervisor};
 use crate::{items::Phase, keeper::protocol::Message, sys::now_ms};
 
 /// How long the client may take. A cluster that is down delays the next host by this much. It is below the watchdog's
-/// limit, because the client answers no ping meanwhile.
+/// limit, because the client replies to no ping meanwhile.
 const SETTLE_MS: u32 = 3_000;
 
 impl Supervisor {
@@ -25,7 +25,7 @@ impl Supervisor {
         peer.channel.send(&Message::Settle { timeout_ms: SETTLE_MS }, &[]).ok().map(|()| peer.id)
     }
 
-    /// A peer has answered [`Message::Settle`].
+    /// A peer has replied to [`Message::Settle`].
     pub(super) fn settled(&mut self, peer: u64) {
         if let Some(leaving) = &mut self.leaving {
             leaving.waits_for.take_if(|asked| *asked == peer);

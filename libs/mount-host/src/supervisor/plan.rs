@@ -17,7 +17,7 @@ pub struct MountPlan {
     pub protect: bool,
     /// Keep requests in slots, as on kernels before 6.9, although this kernel could send them again.
     pub slots: bool,
-    /// Kill a client that does not answer for [`WATCHDOG_MISSES`] seconds.
+    /// Kill a client that does not respond for [`WATCHDOG_MISSES`] seconds.
     pub watchdog: bool,
     /// Unmount when standard input ends.
     pub exit_with_parent: bool,
@@ -27,14 +27,14 @@ pub struct MountPlan {
     pub spec: Vec<u8>,
     /// Arguments for every process of the mount (logging).
     pub common_args: Vec<OsString>,
-    /// Words at the end of the clients' command lines, for people who look at ps.
+    /// Words at the end of the clients' command lines, for users who look at ps.
     pub labels: Vec<OsString>,
     /// Called once when the mount serves for the first time.
     pub announce: Box<dyn FnMut()>,
 }
 
-/// Unanswered pings, one per second, after which a client counts as stuck. Time in which the supervisor itself did not
-/// run does not count; waiting requests never do (slow is not dead).
+/// Missed pings, one per second, after which a client counts as stuck. Time in which the supervisor itself did not run
+/// does not count; waiting requests never do (slow is not dead).
 pub const WATCHDOG_MISSES: u32 = 5;
 
 /// How a supervised mount ended.

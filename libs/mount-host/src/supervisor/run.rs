@@ -231,8 +231,8 @@ impl Supervisor {
         if fds.len() > FDS_MAX {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        if let Some((answer, fd)) = self.store.answer(&message, &mut fds) {
-            self.peers[i].channel.send(&answer, fd.as_slice())?;
+        if let Some((reply, fd)) = self.store.reply(&message, &mut fds) {
+            self.peers[i].channel.send(&reply, fd.as_slice())?;
             if let Message::Put { name, .. } = &message
                 && name == names::CLIENT
             {
@@ -249,8 +249,8 @@ impl Supervisor {
             Message::Pong(_) => (self.peers[i].pong_due, self.pong_ms) = (false, now_ms()),
             Message::Settled => self.settled(id),
             Message::Begin if matches!(self.role, SupervisorRole::Host(_)) => {
-                let answer = self.begin();
-                self.tell(id, &answer);
+                let reply = self.begin();
+                self.tell(id, &reply);
             }
             Message::End if matches!(self.role, SupervisorRole::Host(_)) => {
                 self.let_go();
@@ -513,6 +513,9 @@ impl Supervisor {
         }
         self.store.remove(names::FUSE);
         protect::release(&self.dirs.state);
+        if let SupervisorRole::OwnMount(own) = &self.role {
+            crate::point::utab::update(&own.point);
+        }
         // A mount that never served may have failed to write what an earlier mount left.
         let clean = match &outcome {
             Ok(end) => end.unflushed == 0,

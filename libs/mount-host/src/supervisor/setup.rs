@@ -11,7 +11,7 @@ use crate::{
     items::{ClientRecord, Phase, names},
     keeper::{Channel, Store},
     making::{attach_into, file, items},
-    point::{Unmounter, prepare},
+    point::{Unmounter, prepare, utab},
     sys,
 };
 use nix::sys::{
@@ -61,6 +61,7 @@ pub(super) fn fresh(plan: MountPlan) -> Result<Supervisor, SuperviseError> {
     };
     let mut supervisor = start(plan, dirs.clone(), claim, store, signals, point.clone()).map_err(undo)?;
     protect::release_when_unmounted(&dirs.state, &point);
+    utab::update(&point);
     supervisor.start_client();
     Ok(supervisor)
 }
@@ -117,7 +118,7 @@ pub(super) fn adopted(from: Adopted, plan: MountPlan) -> Result<Supervisor, Supe
     Ok(s)
 }
 
-/// Lets the keeper that gave the items watch this supervisor. None when it died meanwhile or does not answer: the
+/// Lets the keeper that gave the items watch this supervisor. None when it died meanwhile or does not respond: the
 /// supervisor's loop then starts another one with the same items.
 fn same_keeper(
     channel: Channel,

@@ -47,7 +47,7 @@ pub(super) struct Upgrade {
 
 /// A mount host that was told to end: the next one continues with the mount.
 pub(super) struct Leaving {
-    /// The peer whose answer is due.
+    /// The peer whose reply is due.
     pub waits_for: Option<u64>,
     pub deadline_ms: u64,
 }
@@ -92,7 +92,7 @@ impl SupervisorRole {
         }
     }
 
-    /// Whether a client is killed that does not answer for a while.
+    /// Whether a client that does not respond for a while is killed.
     pub fn watchdog(&self) -> bool {
         match self {
             SupervisorRole::OwnMount(own) => own.plan.watchdog,
@@ -125,7 +125,7 @@ pub(super) struct Supervisor {
     pub next_tick_ms: u64,
     pub next_look_ms: u64,
     pub missed: u32,
-    /// When a client last answered a ping.
+    /// When a client last replied to a ping.
     pub pong_ms: u64,
     pub voucher: Option<WatchedProcess>,
     pub last_failures: u32,

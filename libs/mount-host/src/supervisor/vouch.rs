@@ -18,6 +18,7 @@ impl Supervisor {
     /// Starts or ends that process. The node plugin vouches for the mounts of a mount host.
     pub(super) fn vouch(&mut self) {
         let SupervisorRole::OwnMount(own) = &self.role else { return };
+        self.keeper.iter().for_each(|keeper| keeper.heartbeat.beat());
         let has_given_up = self.client.as_ref().is_some_and(|client| client.phase == Phase::Poisoned);
         let is_needed = self.served && !has_given_up && now_ms() >= self.pong_ms + UNRESPONSIVE_MS;
         if let Some(voucher) = self.voucher.take_if(|voucher| !is_needed || sys::ended(voucher.pidfd.as_fd())) {

@@ -162,8 +162,8 @@ mod tests {
         std::fs::remove_file(path).unwrap();
         assert!(other.try_lock().is_err());
         close_aside(file);
-        let (locked, answer) = sync_channel(1);
+        let (locked, reply) = sync_channel(1);
         thread::spawn(move || locked.send(other.lock().is_ok()));
-        assert_eq!(answer.recv_timeout(Duration::from_secs(60)), Ok(true));
+        assert_eq!(reply.recv_timeout(Duration::from_secs(60)), Ok(true));
     }
 }

@@ -7,7 +7,7 @@ mod sim;
 
 pub use bulk::close_aside;
 pub(crate) use bulk::{Trickle, WRITTEN_PER_SECOND};
-pub use real::{PLANTED_DISKS, RealDisk};
+pub use real::{INJECTED_DISKS, RealDisk};
 #[cfg(any(test, feature = "test-hooks"))]
 pub use sim::{SimDisk, SimFault};
 

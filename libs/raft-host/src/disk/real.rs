@@ -13,14 +13,14 @@ use std::{
 
 /// Environment variable with the directory in which tests put slow disks. The file named like the process id holds how
 /// many milliseconds each sync takes longer, and may change at any time. Only with the test hooks.
-pub const PLANTED_DISKS: &str = "FUSEFS_PLANT_DISKS";
+pub const INJECTED_DISKS: &str = "FUSEFS_PLANT_DISKS";
 
 /// Waits for as long as a test wants a sync to take.
 #[allow(clippy::disallowed_methods)] // it plays a disk, and the test's file has no event to wait for
-fn wait_as_planted() {
+fn wait_as_injected() {
     const STEP_MS: u64 = 20;
     static FILE: LazyLock<Option<PathBuf>> =
-        LazyLock::new(|| Some(Path::new(&variable(PLANTED_DISKS)?).join(std::process::id().to_string())));
+        LazyLock::new(|| Some(Path::new(&variable(INJECTED_DISKS)?).join(std::process::id().to_string())));
     let wanted_ms = || fs::read_to_string(FILE.as_ref()?).ok()?.trim().parse::<u64>().ok();
     let mut waited_ms = 0;
     while wanted_ms().is_some_and(|ms| waited_ms < ms) {
@@ -159,7 +159,7 @@ impl DiskFile for RealFile {
 
     fn sync(&self) -> io::Result<()> {
         if HOOKS {
-            wait_as_planted();
+            wait_as_injected();
         }
         self.file()?.sync_data()
     }

@@ -158,7 +158,7 @@ impl SimDisk {
         SimDisk { state: Arc::clone(&self.state), sync_latency: self.sync_latency, epoch: st.epoch }
     }
 
-    /// Plants a fault.
+    /// Injects a fault.
     pub fn fault(&self, fault: SimFault) {
         let mut st = self.state.lock();
         match fault {

@@ -6,7 +6,7 @@ use super::{Group, GroupShared};
 use crate::{
     api::{Machine, Timers},
     codec::log_id,
-    net::{PeerAnswer, PeerBody, PreVote, raft_net::others},
+    net::{PeerBody, PeerReplyBody, PreVote, raft_net::others},
 };
 use fusefs_types::{NodeId, cluster::Member};
 use futures::future::join_all;
@@ -24,12 +24,12 @@ const UNFIT_PATIENCE: Duration = Duration::from_secs(2);
 const SUCCESSION: Duration = Duration::from_secs(2);
 /// Time between the attempts of replicas that would succeed the same leader, and between those of one.
 const STAGGER: Duration = Duration::from_millis(100);
-/// A replica that is to go on alone waits so long for a word of the others. They may be slow.
+/// A replica that is to go on alone waits this long for a reply from the others. They may be slow.
 const LIFE_SIGN: Duration = Duration::from_secs(2);
 
 /// What a replica knows about its leader.
 pub(crate) struct Election {
-    /// Last append that was accepted here, or word of the leader's node; `None` = no leader since the start.
+    /// Last append accepted here, or confirmation from the leader's node; `None` = no leader since the start.
     heard: Option<Instant>,
     /// No own attempt before this.
     next_try: Instant,
@@ -91,13 +91,13 @@ impl Election {
         true
     }
 
-    /// The leader's node has spoken for the leader at that time, while this replica slept.
+    /// The leader's node confirmed at that time that the leader was alive, while this replica hibernated.
     pub(crate) fn heard_at(&mut self, at: Option<Instant>) {
         self.heard = self.heard.max(at);
     }
 
-    /// Decides to campaign, unless the leader was heard meanwhile. Also the only voter waits for that: a leader that is
-    /// no member any more may still read under the lease that this replica has lent it.
+    /// Decides to campaign, unless the leader was in contact meanwhile. Even a sole voter waits for that: a leader that
+    /// is no longer a member may still read under the lease that this replica has granted it.
     fn decide(&mut self, timers: &Timers) -> bool {
         self.pending = self.misses_leader(timers);
         self.pending
@@ -123,14 +123,14 @@ impl Election {
 }
 
 impl<M: Machine> Group<M> {
-    /// Called several times per second for every group, and less often while it sleeps. `cut_off` = nodes that do not
-    /// reach this one.
+    /// Called several times per second for every group, and less often while it hibernates. `cut_off` = nodes that do
+    /// not reach this one.
     pub(crate) fn tend_election(&self, node_alive: &dyn Fn(NodeId) -> bool, cut_off: &[NodeId]) {
         let inner = &self.0;
-        if inner.is_asleep() {
+        if inner.is_hibernating() {
             if !inner.has_leader(node_alive) {
                 inner.wake();
-            } else if cut_off.is_empty() && !inner.is_deaf() {
+            } else if cut_off.is_empty() && !inner.is_inbound_blocked() {
                 return;
             }
         }
@@ -141,13 +141,13 @@ impl<M: Machine> Group<M> {
                 return;
             }
             let membership = metrics.membership_config.membership();
-            let deaf = !cut_off.is_empty() && {
+            let inbound_blocked = !cut_off.is_empty() && {
                 let voter = |id: u64| membership.get_node(&id).is_some_and(|n| cut_off.contains(&n.node));
                 let (all, cut) =
                     (membership.voter_ids().count(), membership.voter_ids().filter(|id| voter(*id)).count());
                 all > 0 && (all - cut) * 2 <= all
             };
-            inner.deaf.store(deaf, Ordering::Relaxed);
+            inner.inbound_blocked.store(inbound_blocked, Ordering::Relaxed);
             if metrics.state == ServerState::Leader {
                 let voters = membership.voter_ids().count();
                 drop(metrics);
@@ -220,7 +220,7 @@ pub(crate) fn quorum(configs: &[BTreeSet<u64>], members: &BTreeSet<u64>) -> bool
 }
 
 impl<M: Machine> GroupShared<M> {
-    /// Answers a replica that asks before it campaigns.
+    /// Replies to the pre-vote request that a replica sends before it campaigns.
     pub(crate) fn pre_vote(&self, ask: &PreVote) -> (bool, u64) {
         let (leads, term) = {
             let metrics = self.metrics.borrow();
@@ -233,9 +233,9 @@ impl<M: Machine> GroupShared<M> {
         (granted, term)
     }
 
-    /// Whether the group can go on by itself: most voters answer this replica, or its leader. It asks them: a replica
-    /// that was just started has not heard of its leader yet, and a leader that is left without most of the voters
-    /// calls its followers for ever.
+    /// Whether the group can go on by itself: most voters respond to this replica, or to its leader. It queries them: a
+    /// replica that was just started has not learned of its leader yet, and a leader that is left without most of the
+    /// voters calls its followers for ever.
     pub(crate) async fn goes_on(&self) -> bool {
         let (members, configs, leader, term) = {
             let metrics = self.metrics.borrow();
@@ -243,7 +243,7 @@ impl<M: Machine> GroupShared<M> {
             let members: Vec<Member> = m.nodes().map(|(id, node)| node.member(*id)).collect();
             (members, m.get_joint_config().clone(), metrics.current_leader, metrics.vote.leader_id.term)
         };
-        // Above all logs: then a leader says no only while most voters answer it.
+        // This is above all logs, so a leader refuses only while most voters respond to it.
         let ask = PreVote { term: term + 1, last_log: Some(log_id(u64::MAX, u64::MAX)) };
         let asked = others(members.into_iter(), self.key.replica).into_iter().map(|to| {
             let ask = ask.clone();
@@ -251,17 +251,17 @@ impl<M: Machine> GroupShared<M> {
                 let call = self.links.call(&to, PeerBody::PreVote(ask));
                 match tokio::time::timeout(LIFE_SIGN, call).await {
                     Ok(Ok(reply)) => match reply.0 {
-                        PeerAnswer::PreVote(granted, _) => Some((to.replica.0, granted)),
+                        PeerReplyBody::PreVote(granted, _) => Some((to.replica.0, granted)),
                         _ => None,
                     },
                     _ => None,
                 }
             }
         });
-        let answers: BTreeMap<u64, bool> = join_all(asked).await.into_iter().flatten().collect();
-        let led = leader.is_some_and(|id| answers.get(&id) == Some(&false));
-        let answered: BTreeSet<u64> = answers.into_keys().chain([self.key.replica.0]).collect();
-        led || quorum(&configs, &answered)
+        let replies: BTreeMap<u64, bool> = join_all(asked).await.into_iter().flatten().collect();
+        let led = leader.is_some_and(|id| replies.get(&id) == Some(&false));
+        let replied: BTreeSet<u64> = replies.into_keys().chain([self.key.replica.0]).collect();
+        led || quorum(&configs, &replied)
     }
 
     /// See [`Election::heard`].
@@ -280,7 +280,7 @@ impl<M: Machine> GroupShared<M> {
     }
 
     fn misses_leader(&self) -> bool {
-        let heard = self.sleep.naps.heard(self.key.group);
+        let heard = self.sleep.hibernation_table.heard(self.key.group);
         let mut election = self.election.lock();
         election.heard_at(heard);
         election.misses_leader(&self.settings.timers)
@@ -303,14 +303,14 @@ impl<M: Machine> GroupShared<M> {
         let mut granted = BTreeSet::from([me]);
         let (_, last_log) = self.log.ends(self.key);
         let ask = PreVote { term: term + 1, last_log };
-        let (tx, mut answers) = tokio::sync::mpsc::unbounded_channel();
+        let (tx, mut replies) = tokio::sync::mpsc::unbounded_channel();
         for to in others(members.into_iter(), self.key.replica) {
             let (links, ask, tx) = (Arc::clone(&self.links), ask.clone(), tx.clone());
             let limit = self.settings.timers.lease / 2;
             tokio::spawn(async move {
                 let call = links.call(&to, PeerBody::PreVote(ask));
                 if let Ok(Ok(reply)) = tokio::time::timeout(limit, call).await
-                    && matches!(reply.0, PeerAnswer::PreVote(true, _))
+                    && matches!(reply.0, PeerReplyBody::PreVote(true, _))
                 {
                     let _ = tx.send(to.replica.0);
                 }
@@ -318,7 +318,7 @@ impl<M: Machine> GroupShared<M> {
         }
         drop(tx);
         while !quorum(&configs, &granted) {
-            match answers.recv().await {
+            match replies.recv().await {
                 Some(id) => granted.insert(id),
                 None => return,
             };
@@ -333,15 +333,15 @@ impl<M: Machine> GroupShared<M> {
 
     async fn elect(&self) {
         let _ = self.raft.trigger().elect().await;
-        // openraft only queues the trigger; it answers the next request after it has looked at the trigger.
+        // openraft only queues the trigger; it replies to the next request after it has looked at the trigger.
         let _ = self.raft.with_raft_state(|_| ()).await;
     }
 
-    /// Campaigns because the leader of `term` hands over (`transfer.rs`), without a question to the others. False: this
-    /// replica has heard of a newer term. The caller has set `campaigning`.
+    /// Campaigns without a pre-vote, because the leader of `term` transfers leadership (`transfer.rs`). False: this
+    /// replica has learned of a newer term. The caller has set `campaigning`.
     pub(super) async fn campaign_for(&self, term: u64) -> bool {
-        // First this, then the question to openraft. An append that was acknowledged before has changed its vote
-        // already, and no later one is acknowledged: no leader of a newer term gets a promise that is broken here.
+        // Set this before querying openraft. An append that was acknowledged before has changed its vote already, and
+        // no later one is acknowledged: no leader of a newer term gets a promise that is broken here.
         self.election.lock().pending = true;
         let voters = self.links.voters.clone();
         let follows = self.raft.with_raft_state(move |state| {

@@ -5,7 +5,7 @@ use crate::{
     api::Machine,
     checkpoint,
     disk::{DiskFile, Trickle, blocking},
-    net::{PeerAnswer, PeerBody, SnapshotChunk, traffic::APPENDS_IN_FLIGHT},
+    net::{PeerBody, PeerReplyBody, SnapshotChunk, traffic::APPENDS_IN_FLIGHT},
     raft::{AppendReply, AppendRequest, Vote, VoteRequest},
 };
 use openraft::Snapshot;
@@ -30,107 +30,106 @@ pub(crate) struct Receiving {
     /// Shared with the write under way, which goes on if its request is abandoned.
     trickle: Arc<Mutex<Trickle>>,
     next: u64,
-    /// Installed; a sender that missed the answer asks again.
+    /// The snapshot is installed; a sender that missed the reply repeats its request.
     done: Option<Vote>,
 }
 
 impl<M: Machine> GroupShared<M> {
-    pub(crate) async fn serve(self: &Arc<Self>, body: PeerBody) -> PeerAnswer {
+    pub(crate) async fn serve(self: &Arc<Self>, body: PeerBody) -> PeerReplyBody {
         if let Some(why) = self.stopped() {
-            return PeerAnswer::Refused(format!("replica stopped: {why}"));
+            return PeerReplyBody::Refused(format!("replica stopped: {why}"));
         }
         if self.unborn.load(Ordering::Acquire) != matches!(body, PeerBody::Restore(_)) {
             let why = if matches!(body, PeerBody::Restore(_)) { "needs no refill" } else { "is being refilled" };
-            return PeerAnswer::Refused(format!("this replica {why}"));
+            return PeerReplyBody::Refused(format!("this replica {why}"));
         }
-        if self.is_asleep() && !matches!(body, PeerBody::PreVote(_)) {
+        if self.is_hibernating() && !matches!(body, PeerBody::PreVote(_)) {
             self.wake();
         }
         match body {
-            PeerBody::Ping => PeerAnswer::Pong,
             PeerBody::Append(request) => self.serve_append(request).await,
             PeerBody::Vote(request) => self.serve_vote(request).await,
             PeerBody::PreVote(ask) => {
                 let (granted, term) = self.pre_vote(&ask);
-                PeerAnswer::PreVote(granted, term)
+                PeerReplyBody::PreVote(granted, term)
             }
-            PeerBody::Succeed(ask) => PeerAnswer::Succeed(self.would_succeed(&ask)),
-            PeerBody::Without(leader) => PeerAnswer::Succeed(self.reaches_quorum_without(leader).await),
-            PeerBody::Lead(ask) => PeerAnswer::Lead(self.take_over(ask).await),
+            PeerBody::Succeed(ask) => PeerReplyBody::Succeed(self.would_succeed(&ask)),
+            PeerBody::Without(leader) => PeerReplyBody::Succeed(self.reaches_quorum_without(leader).await),
+            PeerBody::Lead(ask) => PeerReplyBody::Lead(self.take_over(ask).await),
             PeerBody::Time(_) | PeerBody::Census | PeerBody::Refill(_) => {
-                PeerAnswer::Refused("the node answers this".into())
+                PeerReplyBody::Refused("the node answers this".into())
             }
             PeerBody::Snapshot(chunk) | PeerBody::Restore(chunk) => {
                 self.serve_snapshot(chunk).await.unwrap_or_else(|e| {
                     tracing::warn!("group {}: receiving a snapshot: {e}", self.key.group);
-                    PeerAnswer::Refused(e.to_string())
+                    PeerReplyBody::Refused(e.to_string())
                 })
             }
         }
     }
 
-    async fn serve_append(&self, request: AppendRequest) -> PeerAnswer {
+    async fn serve_append(&self, request: AppendRequest) -> PeerReplyBody {
         let first = request.prev_log_id.is_none() && !request.entries.is_empty();
         if self.joined && first && self.log.ends(self.key).1.is_none() {
-            return PeerAnswer::Refused("a replica that joins begins with a checkpoint".into());
+            return PeerReplyBody::Refused("a replica that joins begins with a checkpoint".into());
         }
         let Ok(_turn) = self.appending.try_acquire() else {
-            // The leader was heard all the same: this replica does not miss it.
+            // The leader was in contact all the same, so this replica does not miss it.
             if request.vote.leader_id.term >= self.metrics.borrow().vote.leader_id.term {
                 let _ = self.heard_leader();
             }
-            return PeerAnswer::Refused("its disk does not keep up".into());
+            return PeerReplyBody::Refused("its disk does not keep up".into());
         };
         let upto = request.entries.last().map(|e| e.log_id.index).or(request.prev_log_id.map(|id| id.index));
         let committed = request.leader_commit.map(|id| id.index);
         let reply = match self.raft.append_entries(request).await {
-            Ok(AppendReply::HigherVote(_)) if self.settings.planted.takes_old_terms => AppendReply::Success,
+            Ok(AppendReply::HigherVote(_)) if self.settings.injected.takes_old_terms => AppendReply::Success,
             Ok(reply) => reply,
-            Err(e) => return PeerAnswer::Refused(e.to_string()),
+            Err(e) => return PeerReplyBody::Refused(e.to_string()),
         };
         if !matches!(reply, AppendReply::HigherVote(_)) && !self.heard_leader() {
             // An acknowledgement would lend the sender a lease that this replica's campaign does not respect.
-            return PeerAnswer::Refused("this replica is about to campaign".into());
+            return PeerReplyBody::Refused("this replica is about to campaign".into());
         }
         if matches!(reply, AppendReply::Success | AppendReply::PartialSuccess(_)) {
-            // The leader hears that these entries are here only when they are on the disk.
+            // The leader learns that these entries are here only when they are on the disk.
             let gate = self.links.gate(upto);
             if gate > 0
                 && let Err(e) = self.log.flushed(gate).await
             {
-                return PeerAnswer::Refused(e.to_string());
+                return PeerReplyBody::Refused(e.to_string());
             }
             if matches!(reply, AppendReply::Success) && upto >= committed {
                 self.caught_up.store(true, Ordering::Relaxed);
             }
         }
-        PeerAnswer::Append(reply)
+        PeerReplyBody::Append(reply)
     }
 
-    async fn serve_vote(&self, request: VoteRequest) -> PeerAnswer {
+    async fn serve_vote(&self, request: VoteRequest) -> PeerReplyBody {
         let term = request.vote.leader_id.term;
         match self.raft.vote(request).await {
             Ok(reply) => {
                 if reply.vote_granted {
-                    // Before the candidate hears of the vote and can lead.
+                    // This happens before the candidate learns of the vote and can lead.
                     self.voted_away(term);
                     self.granted_vote();
                     self.keep_promise().await;
                 }
-                PeerAnswer::Vote(reply)
+                PeerReplyBody::Vote(reply)
             }
-            Err(e) => PeerAnswer::Refused(e.to_string()),
+            Err(e) => PeerReplyBody::Refused(e.to_string()),
         }
     }
 
-    /// Takes one chunk. The answer says what to send next, so a broken transfer goes on where it was.
-    async fn serve_snapshot(&self, chunk: SnapshotChunk) -> io::Result<PeerAnswer> {
+    /// Takes one chunk. The reply says what to send next, so a broken transfer resumes where it stopped.
+    async fn serve_snapshot(&self, chunk: SnapshotChunk) -> io::Result<PeerReplyBody> {
         let mut slot = self.receiving.lock().await;
         // A leader that was replaced goes on sending, and each of its chunks would have the next leader's copy begin
-        // anew. It stops when it hears of a newer vote.
+        // anew. It stops when it learns of a newer vote.
         let known = [Some(self.metrics.borrow().vote), slot.as_ref().map(|r| r.from)];
         if let Some(newer) = known.into_iter().flatten().find(|vote| *vote > chunk.vote) {
-            return Ok(PeerAnswer::SnapshotDone(newer));
+            return Ok(PeerReplyBody::SnapshotDone(newer));
         }
         let _ = self.heard_leader(); // a transfer lends no lease
         let name = checkpoint::receive_name(self.key);
@@ -142,7 +141,7 @@ impl<M: Machine> GroupShared<M> {
             let (file, free) = begun.await??;
             if let Some(why) = self.refuses_copy(chunk.total, free) {
                 self.arrived(0, 0);
-                return Ok(PeerAnswer::Refused(why));
+                return Ok(PeerReplyBody::Refused(why));
             }
             let (id, trickle) = (chunk.meta.snapshot_id.clone(), Arc::default());
             *slot = Some(Receiving { id, from: chunk.vote, file, trickle, next: 0, done: None });
@@ -150,12 +149,12 @@ impl<M: Machine> GroupShared<M> {
         let Some(receiving) = slot.as_mut() else { return Err(io::Error::other("no transfer")) };
         receiving.from = chunk.vote;
         if let Some(vote) = receiving.done {
-            return Ok(PeerAnswer::SnapshotDone(vote));
+            return Ok(PeerReplyBody::SnapshotDone(vote));
         }
         let len = chunk.data.len() as u64;
         let fits = chunk.offset == receiving.next && chunk.offset + len <= chunk.total;
         if len == 0 || !fits || crc32c::crc32c(&chunk.data) != chunk.crc {
-            return Ok(PeerAnswer::SnapshotNext(receiving.next));
+            return Ok(PeerReplyBody::SnapshotNext(receiving.next));
         }
         let (file, data, offset) = (Arc::clone(&receiving.file), chunk.data.clone(), chunk.offset);
         let trickle = Arc::clone(&receiving.trickle);
@@ -167,16 +166,16 @@ impl<M: Machine> GroupShared<M> {
         receiving.next += len;
         self.arrived(receiving.next, chunk.total);
         if receiving.next < chunk.total {
-            return Ok(PeerAnswer::SnapshotNext(receiving.next));
+            return Ok(PeerReplyBody::SnapshotNext(receiving.next));
         }
         let file = Arc::clone(&receiving.file);
         let finished = self.finish_snapshot(chunk, file, name).await;
         self.arrived(0, 0);
         match finished {
             // With another vote than the sender's, raft has refused the state.
-            Ok(PeerAnswer::SnapshotDone(vote)) if vote == receiving.from => {
+            Ok(PeerReplyBody::SnapshotDone(vote)) if vote == receiving.from => {
                 receiving.done = Some(vote);
-                Ok(PeerAnswer::SnapshotDone(vote))
+                Ok(PeerReplyBody::SnapshotDone(vote))
             }
             other => {
                 *slot = None;
@@ -208,7 +207,7 @@ impl<M: Machine> GroupShared<M> {
         chunk: SnapshotChunk,
         file: Arc<dyn DiskFile>,
         name: String,
-    ) -> io::Result<PeerAnswer> {
+    ) -> io::Result<PeerReplyBody> {
         let verifying = blocking(&self.disk, move || {
             file.sync()?;
             checkpoint::verify(file, u64::MAX)
@@ -217,7 +216,7 @@ impl<M: Machine> GroupShared<M> {
             Ok(found) => found,
             Err(e) => {
                 tracing::warn!("group {}: received snapshot is damaged, starting again: {e}", self.key.group);
-                return Ok(PeerAnswer::SnapshotNext(0));
+                return Ok(PeerReplyBody::SnapshotNext(0));
             }
         };
         if key.group != self.key.group || meta.last_log_id != chunk.meta.last_log_id {
@@ -228,6 +227,6 @@ impl<M: Machine> GroupShared<M> {
         let snapshot = Snapshot { meta, snapshot: Box::new(snapshot) };
         let installed = self.raft.install_full_snapshot(chunk.vote, snapshot).await.map_err(io::Error::other)?;
         let _ = self.heard_leader();
-        Ok(PeerAnswer::SnapshotDone(installed.vote))
+        Ok(PeerReplyBody::SnapshotDone(installed.vote))
     }
 }

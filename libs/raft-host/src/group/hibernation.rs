@@ -1,47 +1,48 @@
-//! When a group sleeps (PROTOCOL 25, `docs/design/replication.md`): decisions only, without clock and network.
+//! When a group hibernates (PROTOCOL 25, `docs/design/replication.md`): decisions only, without clock and network.
 //!
 //! Time is counted in heartbeats that a leader's node sends to the other nodes. After some of them without work, they
-//! ask the group's other members whether these have all that the leader has. When a quorum has, the group sleeps, and
-//! the heartbeats go on asking. Whatever needs the group ends that at once, and so does a member that says no.
+//! query whether the group's other members have all that the leader has. When a quorum has, the group hibernates, and
+//! the heartbeats keep carrying the query. Whatever needs the group ends that at once, and so does a member that
+//! refuses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Heartbeats without work before the first question: two seconds.
+/// Heartbeats without work before the first query: two seconds.
 const IDLE: u64 = 10;
-/// Heartbeats without a question after a member has said no: five seconds.
+/// Heartbeats without a query after a member has refused: five seconds.
 const REFUSED: u64 = 25;
-/// So many heartbeats later a member's word does not count any more. Some of them may be lost.
+/// A member's confirmation no longer counts after this many heartbeats. Some of them may be lost.
 pub(crate) const WORD: u64 = 3;
 
-/// Whether one replica takes its group for asleep.
+/// Whether one replica considers its group to be hibernating.
 #[derive(Debug, Default)]
 pub(super) struct Hibernation {
-    asleep: bool,
+    hibernating: bool,
     /// Nothing has needed the group since the last heartbeat of this leader.
     quiet: bool,
-    /// The first heartbeat that may ask.
+    /// The first heartbeat that may carry the query.
     from: u64,
     /// The last heartbeat to which each other member has said yes.
     agreed: BTreeMap<u64, u64>,
 }
 
 impl Hibernation {
-    pub(super) fn asleep(&self) -> bool {
-        self.asleep
+    pub(super) fn hibernating(&self) -> bool {
+        self.hibernating
     }
 
     /// Something needs the group, or it has another leader.
     pub(super) fn wake(&mut self) {
-        (self.asleep, self.quiet) = (false, false);
+        (self.hibernating, self.quiet) = (false, false);
     }
 
     /// The leader's node speaks for its leader, and this replica has all that the leader has.
     pub(super) fn follow(&mut self) {
-        (self.asleep, self.quiet) = (true, false);
+        (self.hibernating, self.quiet) = (true, false);
     }
 
     /// The node of this leader, replica `me`, sends heartbeat `number`. `configs` = the voters. True: the heartbeat
-    /// asks the others.
+    /// queries the others.
     pub(super) fn beat(&mut self, number: u64, me: u64, configs: &[BTreeSet<u64>]) -> bool {
         if !std::mem::replace(&mut self.quiet, true) {
             self.from = self.from.max(number + IDLE);
@@ -50,12 +51,12 @@ impl Hibernation {
         self.agreed.retain(|_, at| *at >= from && *at + WORD >= number);
         let agrees = |id: &&u64| **id == me || self.agreed.contains_key(*id);
         let quorum = configs.iter().all(|config| config.iter().filter(agrees).count() * 2 > config.len());
-        self.asleep = number > from && quorum;
+        self.hibernating = number > from && quorum;
         number >= from
     }
 
-    /// A member's answer to that heartbeat.
-    pub(super) fn answered(&mut self, number: u64, member: u64, agrees: bool) {
+    /// Records a member's reply to that heartbeat.
+    pub(super) fn replied(&mut self, number: u64, member: u64, agrees: bool) {
         if number < self.from {
             return; // something has needed the group since, or another member has said no
         }
@@ -63,7 +64,7 @@ impl Hibernation {
             let last = self.agreed.entry(member).or_default();
             *last = number.max(*last);
         } else {
-            (self.asleep, self.from) = (false, number + REFUSED);
+            (self.hibernating, self.from) = (false, number + REFUSED);
         }
     }
 }
@@ -86,21 +87,21 @@ mod tests {
             Leader { state: Hibernation::default(), configs, number: 1000 }
         }
 
-        /// One heartbeat, and what members say if it asks.
-        fn beat(&mut self, answers: &[(u64, bool)]) -> bool {
+        /// One heartbeat, and what members reply if it carries the query.
+        fn beat(&mut self, replies: &[(u64, bool)]) -> bool {
             self.number += 1;
             let asks = self.state.beat(self.number, 1, &self.configs);
-            for (member, agrees) in answers.iter().filter(|_| asks) {
-                self.state.answered(self.number, *member, *agrees);
+            for (member, agrees) in replies.iter().filter(|_| asks) {
+                self.state.replied(self.number, *member, *agrees);
             }
             asks
         }
 
-        /// Heartbeats until the group sleeps.
-        fn falls_asleep(&mut self, answers: &[(u64, bool)]) -> Option<u64> {
+        /// Heartbeats until the group hibernates.
+        fn hibernates(&mut self, replies: &[(u64, bool)]) -> Option<u64> {
             (1..100).find(|_| {
-                self.beat(answers);
-                self.state.asleep()
+                self.beat(replies);
+                self.state.hibernating()
             })
         }
     }
@@ -110,66 +111,66 @@ mod tests {
     /// Checks: PROTOCOL 25.
     #[test]
     fn a_group_without_work_sleeps_when_a_quorum_has_everything() {
-        assert_eq!(Leader::of(&[1, 2, 3]).falls_asleep(&YES), Some(IDLE + 2));
-        assert_eq!(Leader::of(&[1, 2, 3]).falls_asleep(&YES[..1]), Some(IDLE + 2), "replica 3 is dead");
-        assert_eq!(Leader::of(&[1, 2, 3]).falls_asleep(&[]), None, "all others are dead");
-        assert_eq!(Leader::of(&[1, 2, 3, 4, 5]).falls_asleep(&YES[..1]), None, "two of five");
-        assert_eq!(Leader::of(&[1]).falls_asleep(&[]), Some(IDLE + 2), "there is no other member");
+        assert_eq!(Leader::of(&[1, 2, 3]).hibernates(&YES), Some(IDLE + 2));
+        assert_eq!(Leader::of(&[1, 2, 3]).hibernates(&YES[..1]), Some(IDLE + 2), "replica 3 is dead");
+        assert_eq!(Leader::of(&[1, 2, 3]).hibernates(&[]), None, "all others are dead");
+        assert_eq!(Leader::of(&[1, 2, 3, 4, 5]).hibernates(&YES[..1]), None, "two of five");
+        assert_eq!(Leader::of(&[1]).hibernates(&[]), Some(IDLE + 2), "there is no other member");
         let mut changing = Leader::of(&[1, 2, 3]);
         changing.configs.push([1, 4, 5].into());
-        assert_eq!(changing.falls_asleep(&YES), None, "no quorum of the next voters");
+        assert_eq!(changing.hibernates(&YES), None, "no quorum of the next voters");
     }
 
     #[test]
     fn work_wakes_the_group_and_older_answers_do_not_count() {
         let mut leader = Leader::of(&[1, 2, 3]);
-        leader.falls_asleep(&YES).unwrap();
+        leader.hibernates(&YES).unwrap();
         leader.state.wake();
-        assert!(!leader.state.asleep());
-        YES.iter().for_each(|(member, agrees)| leader.state.answered(leader.number, *member, *agrees));
+        assert!(!leader.state.hibernating());
+        YES.iter().for_each(|(member, agrees)| leader.state.replied(leader.number, *member, *agrees));
         for n in 0..IDLE {
-            assert!(!leader.beat(&YES) && !leader.state.asleep(), "heartbeat {n} after the work");
+            assert!(!leader.beat(&YES) && !leader.state.hibernating(), "heartbeat {n} after the work");
         }
-        // Work between a question and its answers.
+        // Work arrives between a query and its replies.
         assert!(leader.beat(&[]));
         leader.state.wake();
-        YES.iter().for_each(|(member, agrees)| leader.state.answered(leader.number, *member, *agrees));
-        assert!(!leader.beat(&YES) && !leader.state.asleep());
-        assert_eq!(leader.falls_asleep(&YES), Some(IDLE + 1));
+        YES.iter().for_each(|(member, agrees)| leader.state.replied(leader.number, *member, *agrees));
+        assert!(!leader.beat(&YES) && !leader.state.hibernating());
+        assert_eq!(leader.hibernates(&YES), Some(IDLE + 1));
     }
 
     #[test]
     fn a_member_that_lacks_something_keeps_the_group_awake() {
         let mut leader = Leader::of(&[1, 2, 3]);
-        leader.falls_asleep(&YES[..1]).unwrap();
+        leader.hibernates(&YES[..1]).unwrap();
         leader.beat(&[(2, true), (3, false)]);
-        assert!(!leader.state.asleep(), "replica 3 is back, and its leader must send it what it lacks");
-        assert_eq!(leader.falls_asleep(&YES), Some(REFUSED + 1));
+        assert!(!leader.state.hibernating(), "replica 3 is back, and its leader must send it what it lacks");
+        assert_eq!(leader.hibernates(&YES), Some(REFUSED + 1));
         // Also one without a vote.
         leader.beat(&[(2, true), (3, true), (9, false)]);
-        assert!(!leader.state.asleep());
+        assert!(!leader.state.hibernating());
     }
 
     #[test]
     fn lost_heartbeats_wake_no_group_and_a_lost_quorum_does() {
         let mut leader = Leader::of(&[1, 2, 3]);
-        leader.falls_asleep(&YES).unwrap();
+        leader.hibernates(&YES).unwrap();
         for n in 1..=WORD {
-            assert!(leader.beat(&[]) && leader.state.asleep(), "{n} heartbeats were lost");
+            assert!(leader.beat(&[]) && leader.state.hibernating(), "{n} heartbeats were lost");
         }
-        assert!(leader.beat(&[]) && !leader.state.asleep(), "nobody answers any more");
+        assert!(leader.beat(&[]) && !leader.state.hibernating(), "nobody answers any more");
         leader.beat(&YES);
         leader.beat(&YES);
-        assert!(leader.state.asleep(), "they answer again");
+        assert!(leader.state.hibernating(), "they answer again");
     }
 
     #[test]
     fn a_replica_that_begins_to_lead_is_awake() {
         let mut leader = Leader::of(&[1, 2, 3]);
         leader.state.follow();
-        assert!(leader.state.asleep());
+        assert!(leader.state.hibernating());
         leader.state.wake(); // it was elected
-        assert!(!leader.beat(&YES) && !leader.state.asleep());
-        assert_eq!(leader.falls_asleep(&YES), Some(IDLE + 1));
+        assert!(!leader.beat(&YES) && !leader.state.hibernating());
+        assert_eq!(leader.hibernates(&YES), Some(IDLE + 1));
     }
 }

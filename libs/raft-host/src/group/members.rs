@@ -1,15 +1,15 @@
 //! Members of a group, and how the masters change them.
 //!
-//! An order of the masters may arrive late, or from a master that leads no more. So each one names the place in the log
-//! of the members that it was made from, and the leader refuses it if there are newer ones. Nothing else in a leader's
-//! process changes members: what it found there cannot change before openraft has the order.
+//! A command from the masters may arrive late, or from a master that no longer leads. So each one names the log
+//! position of the membership that it was made from, and the leader refuses it if there is a newer one. Nothing else in
+//! a leader's process changes members: what it found there cannot change before openraft has the command.
 
 use super::{Group, GroupShared};
 use crate::{
     api::{ChangeError, GroupSpec, HostError, Machine, ProposeError},
     disk::blocking,
     hard_state::put_last,
-    net::group_wires::Addresses,
+    net::group_links::Addresses,
     raft::{LogId, Membership, PeerNode, forwarded},
     roster,
 };
@@ -34,7 +34,7 @@ const REFUSED_LATELY: Duration = Duration::from_secs(30);
 
 /// What changes of the members need.
 pub(super) struct Changing {
-    /// Taken while a change is under way, or this leader hands over.
+    /// Taken while a change is under way, or while this leader transfers leadership.
     pub(super) turn: Arc<Semaphore>,
     /// The replicas that the record on the disk names.
     recorded: tokio::sync::Mutex<BTreeSet<ReplicaId>>,
@@ -125,7 +125,7 @@ impl<M: Machine> Group<M> {
     }
 
     /// Changes the members if they are still those of `at`. Ok: that is done, or it is under way; [`Group::membership`]
-    /// tells.
+    /// shows which.
     ///
     /// # Errors
     /// See [`ChangeError`]. Unavailable and Stopped: the outcome is unknown.
@@ -160,11 +160,11 @@ impl<M: Machine> Group<M> {
         let Some(changes) = now.changes(change)? else { return Ok(()) };
         let mut metrics = inner.metrics.clone();
         let term = metrics.borrow().vote.leader_id.term;
-        // openraft forgets what an earlier leadership was asked for if it comes back inside a snapshot.
+        // openraft forgets a request to an earlier leadership if it comes back inside a snapshot.
         let over = metrics.wait_for(|m| m.state != ServerState::Leader || m.vote.leader_id.term != term);
         tokio::select! {
             biased;
-            answer = inner.raft.change_membership(changes, false) => answer.map(drop).map_err(refusal),
+            reply = inner.raft.change_membership(changes, false) => reply.map(drop).map_err(refusal),
             _ = over => Err(ProposeError::Unavailable.into()),
         }
     }
@@ -172,7 +172,7 @@ impl<M: Machine> Group<M> {
     /// The members, if they are those of `at` and a quorum has them.
     async fn present_at(&self, at: MembersAt) -> Result<Present, ChangeError> {
         let now = self.present().await?;
-        let late = now.members.at != at && !self.0.settings.planted.late_orders;
+        let late = now.members.at != at && !self.0.settings.injected.late_commands;
         if late || !now.members.settled { Err(ChangeError::Changed) } else { Ok(now) }
     }
 
@@ -229,7 +229,7 @@ impl<M: Machine> Group<M> {
 }
 
 impl Present {
-    /// What openraft is asked for; `None` = the members are as ordered.
+    /// The change to request from openraft; `None` = the members are already as requested.
     fn changes(&self, change: &MemberChange) -> Result<Option<ChangeMembers<u64, PeerNode>>, ChangeError> {
         let now = &self.members;
         // From two sets of voters the way leads forward only: the masters plan from the next set on.

@@ -17,10 +17,10 @@ use crate::{
     disk::Disk,
     fitness::Fitness,
     hard_state::ReplicaKey,
+    hibernation_table::HibernationTable,
     log::Log,
     machine::Cell,
-    naps::Naps,
-    net::group_wires::GroupWires,
+    net::group_links::GroupLinks,
     raft::{PeerNode, Raft},
 };
 use fusefs_types::cluster::Member;
@@ -72,14 +72,14 @@ pub(crate) struct GroupShared<M: Machine> {
     pub cell: Arc<Cell<M>>,
     pub log: Log,
     pub disk: Arc<dyn Disk>,
-    pub links: Arc<GroupWires>,
+    pub links: Arc<GroupLinks>,
     pub settings: HostSettings,
     /// Shared by all replicas of the node.
     pub fitness: Arc<Fitness>,
     /// Bytes of the largest checkpoint on the disk, whatever replica it is of.
     largest: Arc<AtomicU64>,
     /// No quorum of the voters reaches this replica.
-    deaf: AtomicBool,
+    inbound_blocked: AtomicBool,
     resigning: Mutex<resign::Resigning>,
     transfer: transfer::Transfer,
     metrics: watch::Receiver<ServerMetrics>,
@@ -91,7 +91,7 @@ pub(crate) struct GroupShared<M: Machine> {
     campaigning: AtomicBool,
     /// This replica has lost its disk and is not refilled yet: it neither votes nor acknowledges.
     pub unborn: AtomicBool,
-    /// It joined a group that existed: it never founds one, and begins with a checkpoint.
+    /// It joined a group that existed: it never bootstraps one, and begins with a checkpoint.
     joined: bool,
     changing: members::Changing,
     /// Bytes of a checkpoint that arrives: those that are here, and all of them.
@@ -108,7 +108,7 @@ pub(crate) struct GroupShared<M: Machine> {
     read_at: AtomicU64,
     /// Since it was started it has had all that its group had committed at some moment.
     caught_up: AtomicBool,
-    /// Appends that are being answered: a leader sends them again while the disk hangs, and they must not pile up.
+    /// Appends that are being served: a leader sends them again while the disk hangs, and they must not pile up.
     appending: tokio::sync::Semaphore,
     receiving: tokio::sync::Mutex<Option<handle::Receiving>>,
     saved: Mutex<save::Saved>,
@@ -124,13 +124,13 @@ pub(crate) struct GroupParts<M: Machine> {
     pub cell: Arc<Cell<M>>,
     pub log: Log,
     pub disk: Arc<dyn Disk>,
-    pub links: Arc<GroupWires>,
+    pub links: Arc<GroupLinks>,
     pub settings: HostSettings,
     pub fitness: Arc<Fitness>,
     pub largest: Arc<AtomicU64>,
     /// openraft's timers follow it.
-    pub asleep: watch::Sender<bool>,
-    pub naps: Arc<Naps>,
+    pub hibernating: watch::Sender<bool>,
+    pub hibernation_table: Arc<HibernationTable>,
     pub seed: u64,
     pub unborn: bool,
     pub joined: bool,
@@ -139,12 +139,12 @@ pub(crate) struct GroupParts<M: Machine> {
 impl<M: Machine> GroupShared<M> {
     /// Whether this replica should lead rather than others.
     fn fit(&self) -> bool {
-        self.fitness.fit() && !self.is_deaf()
+        self.fitness.fit() && !self.is_inbound_blocked()
     }
 
     /// Whether no quorum of the voters reaches this replica, although it reaches them.
-    pub(crate) fn is_deaf(&self) -> bool {
-        self.deaf.load(Ordering::Relaxed)
+    pub(crate) fn is_inbound_blocked(&self) -> bool {
+        self.inbound_blocked.load(Ordering::Relaxed)
     }
 }
 
@@ -155,7 +155,7 @@ impl<M: Machine> Group<M> {
         // Another node's leadership, as stored: its lease may still run. openraft's metrics are not filled yet.
         let me = Some(parts.spec.replica.0);
         let led = parts.log.vote(key).is_some_and(|v| v.committed && v.leader_id.voted_for != me);
-        // A founder has voted for itself in the first term, and has never led.
+        // A replica that bootstrapped the group has voted for itself in the first term, and has never led.
         let may_have_promised = M::PROMISES && parts.log.vote(key).is_some_and(|v| v.committed || v.leader_id.term > 1);
         let promised = parts.links.clock.boot_ns().saturating_add(read::lease_ns(&parts.settings.timers));
         let covered = parts.cell.checkpointed().map_or(0, |id| parts.log.appended_upto(key, id.index));
@@ -176,11 +176,11 @@ impl<M: Machine> Group<M> {
             queue: Mutex::new(Queue::default()),
             reads: Mutex::new(ReadQueue::default()),
             election: Mutex::new(elect::Election::new(parts.seed, led)),
-            sleep: sleep::Sleep::new(parts.asleep, parts.naps),
+            sleep: sleep::Sleep::new(parts.hibernating, parts.hibernation_table),
             settings: parts.settings,
             fitness: parts.fitness,
             largest: parts.largest,
-            deaf: AtomicBool::new(false),
+            inbound_blocked: AtomicBool::new(false),
             resigning: Mutex::default(),
             transfer: transfer::Transfer::default(),
             campaigning: AtomicBool::new(false),
@@ -213,8 +213,8 @@ impl<M: Machine> Group<M> {
         &self.0.spec
     }
 
-    /// Reads the state, with the effects of all commands that this replica has answered. Does not wait for long applies
-    /// if the machine has views ([`Machine::view`]). Not linearizable by itself: see [`Group::read_barrier`].
+    /// Reads the state, with the effects of all commands that this replica has replied to. Does not wait for long
+    /// applies if the machine has views ([`Machine::view`]). Not linearizable by itself: see [`Group::read_barrier`].
     pub fn read<T>(&self, f: impl FnOnce(&M) -> T) -> T {
         self.0.cell.read(f)
     }
@@ -273,9 +273,9 @@ impl<M: Machine> Group<M> {
                 return Err(ProposeError::Unavailable);
             }
             tick.tick().await;
-            // While openraft writes an older one, it ignores the order.
+            // While openraft writes an older one, it ignores the request.
             if self.0.cell.begun.load(Ordering::Relaxed) <= applied.index {
-                self.0.order_checkpoint().await?;
+                self.0.request_checkpoint().await?;
             }
         }
         Ok(())
@@ -347,17 +347,17 @@ impl<M: Machine> GroupShared<M> {
         self.refresh_status();
     }
 
-    /// Has a quorum answered this leader lately? A leader cut off from its followers must not keep callers waiting.
+    /// Whether a quorum has replied to this leader lately. A partitioned leader must not keep callers waiting.
     pub(crate) fn quorum_fresh(&self) -> bool {
-        self.hear_answers();
+        self.receive_replies();
         let metrics = self.metrics.borrow();
         let limit = self.settings.timers.lease * 3;
         let now = Instant::now();
         let acked = self.links.acked.lock();
         let fresh = |id: &u64| *id == self.key.replica.0 || acked.get(id).is_some_and(|(at, _)| now - *at < limit);
         let configs = metrics.membership_config.membership().get_joint_config();
-        let answered = configs.iter().all(|c| c.iter().filter(|id| fresh(id)).count() * 2 > c.len());
-        answered || self.election.lock().changed_within(limit)
+        let replied = configs.iter().all(|c| c.iter().filter(|id| fresh(id)).count() * 2 > c.len());
+        replied || self.election.lock().changed_within(limit)
     }
 }
 
@@ -385,7 +385,7 @@ async fn follow_status<M: Machine>(weak: std::sync::Weak<GroupShared<M>>, mut me
     drop(inner);
     loop {
         let Some(inner) = weak.upgrade() else { return };
-        inner.sleep.naps.other_members.store(true, Ordering::Release);
+        inner.sleep.hibernation_table.other_members.store(true, Ordering::Release);
         let before = inner.status.borrow().clone();
         inner.refresh_status();
         let now = inner.status.borrow().clone();

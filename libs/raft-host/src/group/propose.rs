@@ -34,7 +34,7 @@ pub(crate) struct Queue<R> {
     /// Bytes of these commands.
     bytes: usize,
     pub(super) in_flight: usize,
-    /// The leader hands over: what waits is not sent.
+    /// The leader is transferring leadership, so waiting commands are not sent.
     pub(super) held: bool,
     /// Batches sent whose proposers may still wait.
     sent: Vec<Weak<Proposers<R>>>,
@@ -69,7 +69,7 @@ impl<M: Machine> Group<M> {
         self.0.counters.proposals.fetch_add(1, Ordering::Relaxed);
         self.0.dispatch();
         match tokio::time::timeout(self.0.settings.timers.propose, rx).await {
-            Ok(Ok(answer)) => answer,
+            Ok(Ok(reply)) => reply,
             Ok(Err(_)) | Err(_) => Err(self.0.stopped().map_or(ProposeError::Unavailable, ProposeError::Stopped)),
         }
     }
@@ -147,7 +147,7 @@ impl<M: Machine> GroupShared<M> {
             };
             // Only queues in RaftCore's channel.
             match self.raft.client_write_ff(batch).now_or_never() {
-                Some(Ok(answer)) => Arc::new(Answer { raft: Mutex::new(Some(answer)), waiters }).look(),
+                Some(Ok(reply)) => Arc::new(BatchReply { raft: Mutex::new(Some(reply)), waiters }).look(),
                 _ => waiters.fail(ProposeError::Unavailable),
             }
         }
@@ -175,32 +175,32 @@ impl<M: Machine> GroupShared<M> {
     }
 }
 
-/// Raft's answer to a batch. RaftCore tells the proposers itself, as the waker of the channel: a task for each batch
+/// Raft's reply to a batch. RaftCore notifies the proposers itself, as the waker of the channel: a task for each batch
 /// would take RaftCore's turn on the runtime.
-struct Answer<R> {
+struct BatchReply<R> {
     raft: Mutex<Option<oneshot::Receiver<WriteResult>>>,
     waiters: Arc<Proposers<R>>,
 }
 
-impl<R: Send + 'static> Answer<R> {
+impl<R: Send + 'static> BatchReply<R> {
     /// Tells the proposers that raft did not take their commands, or lost them. `apply` has told them of a success.
     fn look(self: &Arc<Self>) {
         let waker = Waker::from(Arc::clone(self));
         let mut raft = self.raft.lock();
-        let Some(answer) = raft.as_mut() else { return };
+        let Some(reply) = raft.as_mut() else { return };
         // Unconstrained: for a task that has used up its budget, tokio calls the waker at once, which needs this lock.
-        let answer = unconstrained(answer).poll_unpin(&mut Context::from_waker(&waker));
-        let Poll::Ready(answer) = answer else { return };
+        let reply = unconstrained(reply).poll_unpin(&mut Context::from_waker(&waker));
+        let Poll::Ready(reply) = reply else { return };
         *raft = None;
         drop(raft);
-        self.waiters.fail(match answer {
+        self.waiters.fail(match reply {
             Ok(Err(ClientWriteError::ForwardToLeader(to))) => forwarded(to),
             _ => ProposeError::Unavailable,
         });
     }
 }
 
-impl<R: Send + 'static> Wake for Answer<R> {
+impl<R: Send + 'static> Wake for BatchReply<R> {
     fn wake(self: Arc<Self>) {
         self.look();
     }
@@ -211,7 +211,7 @@ fn batch_done<M: Machine>(weak: &Weak<GroupShared<M>>) {
         let mut queue = inner.queue.lock();
         queue.in_flight = queue.in_flight.saturating_sub(1);
         drop(queue);
-        inner.transfer.answered();
+        inner.transfer.replied();
         inner.dispatch();
     }
 }

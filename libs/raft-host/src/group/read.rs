@@ -9,7 +9,7 @@
 //! acknowledged is applied here, and so is everything older once an entry of its own term is.
 //!
 //! A leader may promise others that it leads to the end of the lease that it has now (PROTOCOL 55). It can still give
-//! the lease up, but before that time no candidate hears of its vote, no successor gets its order, and it does not
+//! the lease up, but before that time no candidate learns of its vote, no successor gets its command, and it does not
 //! campaign. Each quorum has this replica or a voter whose own promise lasts longer.
 
 use super::{Group, GroupShared};
@@ -52,7 +52,7 @@ impl<M: Machine> Group<M> {
         let now = self.0.links.clock.boot_ns();
         self.0.read_at.store(now, Ordering::Relaxed);
         if !self.0.leased_at(now) {
-            self.0.wake(); // the leader of a group that sleeps does not renew its lease
+            self.0.wake(); // the leader of a hibernating group does not renew its lease
             return None;
         }
         let value = self.read(f);
@@ -63,7 +63,7 @@ impl<M: Machine> Group<M> {
         })
     }
 
-    /// Whether a quorum has lately answered this leader, also if it has given its lease up. Wakes the group.
+    /// Whether a quorum has lately replied to this leader, even if it has given its lease up. Wakes the group.
     pub fn has_quorum(&self) -> bool {
         self.0.wake();
         self.0.quorum_fresh()
@@ -71,14 +71,14 @@ impl<M: Machine> Group<M> {
 
     /// Promises that no leader of a later term is elected before the returned time (boot ns), at most 0.3 s from now,
     /// also if this process dies. Needs [`Machine::PROMISES`]. None: this replica has no lease now. No round trip; a
-    /// hand-over waits for that time.
+    /// leadership transfer waits for that time.
     pub fn promise_to_lead(&self) -> Option<u64> {
         let now = self.0.links.clock.boot_ns();
         self.0.read_at.store(now, Ordering::Relaxed);
         let (term, end) = self.0.lease().filter(|(_, end)| M::PROMISES && now < *end)?;
         let end = end.min(now.saturating_add(lease_ns(&self.0.settings.timers)));
         self.0.promised.fetch_max(end, Ordering::SeqCst);
-        // A vote and a hand-over first set the mark, then look at the promise: one of the two sees the other.
+        // A vote and a leadership transfer first set the mark, then check the promise: one side sees the other.
         (self.0.voted_away.load(Ordering::SeqCst) <= term).then_some(end)
     }
 
@@ -103,7 +103,7 @@ impl<M: Machine> Group<M> {
             tokio::spawn(rounds(Arc::clone(&self.0)));
         }
         match tokio::time::timeout(self.0.settings.timers.propose, rx).await {
-            Ok(Ok(answer)) => answer,
+            Ok(Ok(reply)) => reply,
             Ok(Err(_)) | Err(_) => Err(self.0.stopped().map_or(ProposeError::Unavailable, ProposeError::Stopped)),
         }
     }
@@ -113,7 +113,7 @@ fn ns(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// How long a leader relies on a voter's answer, from when it sent the append.
+/// How long a leader relies on a voter's reply, from when it sent the append.
 pub(super) fn lease_ns(timers: &Timers) -> u64 {
     ns(timers.lease * LEASE_PART.0 / LEASE_PART.1)
 }
@@ -131,12 +131,12 @@ async fn rounds<M: Machine>(inner: Arc<GroupShared<M>>) {
         };
         inner.counters.read_rounds.fetch_add(1, Ordering::Relaxed);
         let limit = inner.settings.timers.propose;
-        let answer = match tokio::time::timeout(limit, round(&inner)).await {
-            Ok(answer) => answer,
+        let reply = match tokio::time::timeout(limit, round(&inner)).await {
+            Ok(reply) => reply,
             Err(_) => Err(ProposeError::Unavailable),
         };
         for tx in waiting {
-            let _ = tx.send(answer.clone());
+            let _ = tx.send(reply.clone());
         }
     }
 }
@@ -163,7 +163,7 @@ impl<M: Machine> GroupShared<M> {
     /// Waits for the end of what [`Group::promise_to_lead`] has promised. The lease must be over, or given up.
     pub(super) async fn keep_promise(&self) {
         let left = self.promised.load(Ordering::SeqCst).saturating_sub(self.links.clock.boot_ns());
-        if left > 0 && !self.settings.planted.breaks_promise {
+        if left > 0 && !self.settings.injected.breaks_promise {
             tokio::time::sleep_until(Instant::now() + Duration::from_nanos(left)).await;
         }
     }
@@ -214,7 +214,7 @@ impl<M: Machine> GroupShared<M> {
             None => 0,
         };
         let members = metrics.membership_config.membership();
-        let learners = || members.learner_ids().filter(|_| self.settings.planted.learner_votes);
+        let learners = || members.learner_ids().filter(|_| self.settings.injected.learner_votes);
         // The latest time for which a majority of the voters has promised.
         let of_majority = |voters: &BTreeSet<u64>| {
             let mut ends: Vec<u64> = voters.iter().copied().chain(learners()).map(until).collect();

@@ -1,22 +1,22 @@
-//! The leader's part in refilling a replica that has lost its disk (see `found.rs` for why this is safe).
+//! The leader's part in refilling a replica that has lost its disk (see `bootstrap.rs` for why this is safe).
 
 use super::Group;
 use crate::{
     api::{Machine, ProposeError},
     net::{
-        PeerAnswer,
-        raft_net::{ReplicaWire, others},
+        PeerReplyBody,
+        raft_net::{ReplicaLink, others},
     },
 };
 use fusefs_types::{ReplicaId, cluster::Member};
 use std::sync::Arc;
 
 impl<M: Machine> Group<M> {
-    /// Sends everything up to a point that a quorum without `to` has confirmed, and answers when it has arrived.
-    pub(crate) async fn refill(&self, to: ReplicaId) -> PeerAnswer {
+    /// Sends everything up to a point that a quorum without `to` has confirmed, and replies when it has arrived.
+    pub(crate) async fn refill(&self, to: ReplicaId) -> PeerReplyBody {
         match self.send_all(to).await {
-            Ok(index) => PeerAnswer::Refilled(index),
-            Err(why) => PeerAnswer::Refused(why),
+            Ok(index) => PeerReplyBody::Refilled(index),
+            Err(why) => PeerReplyBody::Refused(why),
         }
     }
 
@@ -24,7 +24,7 @@ impl<M: Machine> Group<M> {
         let inner = &self.0;
         let _one = inner.refilling.try_lock().map_err(|_| "another refill is under way".to_owned())?;
         let text = |e: ProposeError| e.to_string();
-        // `to` refuses appends meanwhile, so the quorum that answers is one without it.
+        // `to` refuses appends meanwhile, so the quorum that responds is one without it.
         self.read_barrier().await.map_err(text)?;
         // The lost disk may have held entries that only it and this leader had: up to here they come along.
         let last = inner.log.ends(inner.key).1.map_or(0, |id| id.index);
@@ -51,7 +51,7 @@ impl<M: Machine> Group<M> {
         if index < last {
             return Err("the checkpoint is too old".into());
         }
-        let link = ReplicaWire::restoring(Arc::clone(&inner.links), member);
+        let link = ReplicaLink::restoring(Arc::clone(&inner.links), member);
         link.send_file(vote, &snapshot.meta, *snapshot.snapshot).await.map_err(|e| e.to_string())?;
         Ok(index)
     }

@@ -1,18 +1,18 @@
-//! A leader that should not lead (`fitness.rs`) hands its group over (PROTOCOL 24).
+//! A leader that should not lead (`fitness.rs`) gives up the leadership of its group (PROTOCOL 24).
 //!
 //! It asks the other voters whether they would lead. When one would, and they are a quorum without this replica, it
 //! sends no more appends and takes no more commands. The voters' promises to it run out after `Timers::lease`; those
 //! that said yes campaign then, one after the other. A pause of little more than that lease is the price. Nothing new
 //! is trusted: the election is an ordinary one. When no higher term shows up in time, this replica leads on.
 //!
-//! A leader that is cut off from some voters cannot count them. So it asks those that would lead whether they reach a
-//! quorum without it. Otherwise a leader whose disk hangs, and that reaches one voter of two, would commit nothing and
-//! stay.
+//! A leader that is partitioned from some voters cannot count them. So it asks those that would lead whether they reach
+//! a quorum without it. Otherwise a leader whose disk hangs, and that reaches one voter of two, would commit nothing
+//! and stay.
 
 use super::{Group, GroupShared, elect::quorum};
 use crate::{
     api::Machine,
-    net::{PeerAnswer, PeerBody, PeerReply, PreVote, Succeed, raft_net::others},
+    net::{PeerBody, PeerReply, PeerReplyBody, PreVote, Succeed, raft_net::others},
     raft::LogId,
 };
 use fusefs_types::{ReplicaId, cluster::Member};
@@ -80,7 +80,7 @@ pub(super) struct Electors {
 
 /// What they say to that.
 pub(super) struct Willing {
-    /// Those that answered.
+    /// The voters that replied.
     pub reached: BTreeSet<u64>,
     /// Those that would lead.
     pub would: BTreeSet<u64>,
@@ -111,17 +111,17 @@ impl<M: Machine> GroupShared<M> {
                 let call = self.links.call(&to, PeerBody::Succeed(ask));
                 match tokio::time::timeout(self.settings.timers.lease / 2, call).await {
                     Ok(Ok(reply)) => match reply.0 {
-                        PeerAnswer::Succeed(would) => Some((to.replica.0, would)),
+                        PeerReplyBody::Succeed(would) => Some((to.replica.0, would)),
                         _ => None,
                     },
                     _ => None,
                 }
             }
         });
-        let answers: Vec<(u64, bool)> = join_all(asked).await.into_iter().flatten().collect();
+        let replies: Vec<(u64, bool)> = join_all(asked).await.into_iter().flatten().collect();
         Willing {
-            reached: answers.iter().map(|(id, _)| *id).collect(),
-            would: answers.iter().filter(|(_, would)| *would).map(|(id, _)| *id).collect(),
+            reached: replies.iter().map(|(id, _)| *id).collect(),
+            would: replies.iter().filter(|(_, would)| *would).map(|(id, _)| *id).collect(),
         }
     }
 
@@ -131,23 +131,23 @@ impl<M: Machine> GroupShared<M> {
         (metrics.state == ServerState::Leader).then_some(metrics.vote.leader_id.term)
     }
 
-    /// Whether a voter that would lead reaches a quorum without this replica. An earlier version refuses the question.
-    async fn successor_reaches_quorum(&self, found: &Electors, answers: &Willing) -> bool {
-        let asked = found.others.iter().filter(|to| answers.would.contains(&to.replica.0)).map(|to| {
+    /// Whether a voter that would lead reaches a quorum without this replica. An earlier version refuses the query.
+    async fn successor_reaches_quorum(&self, found: &Electors, replies: &Willing) -> bool {
+        let asked = found.others.iter().filter(|to| replies.would.contains(&to.replica.0)).map(|to| {
             tokio::time::timeout(self.settings.timers.lease, self.links.call(to, PeerBody::Without(self.key.replica)))
         });
-        join_all(asked).await.iter().any(|reply| matches!(reply, Ok(Ok(PeerReply(PeerAnswer::Succeed(true))))))
+        join_all(asked).await.iter().any(|reply| matches!(reply, Ok(Ok(PeerReply(PeerReplyBody::Succeed(true))))))
     }
 
-    /// Answers that question.
+    /// Replies to the query whether this replica reaches a quorum without `leader`.
     pub(super) async fn reaches_quorum_without(&self, leader: ReplicaId) -> bool {
         let found = self.electors();
         let ask = &PreVote { term: found.term + 1, last_log: self.log.ends(self.key).1 };
         let asked = found.others.iter().filter(|to| to.replica != leader).map(|to| async move {
             let call = self.links.call(to, PeerBody::PreVote(ask.clone()));
-            // Also a no: the voter may still hear its leader.
+            // A refusal counts, too: the voter may still be in contact with its leader.
             let reply = tokio::time::timeout(self.settings.timers.lease / 2, call).await;
-            matches!(reply, Ok(Ok(PeerReply(PeerAnswer::PreVote(..))))).then_some(to.replica.0)
+            matches!(reply, Ok(Ok(PeerReply(PeerReplyBody::PreVote(..))))).then_some(to.replica.0)
         });
         let reached = join_all(asked).await.into_iter().flatten().chain([self.key.replica.0]).collect();
         quorum(&found.configs, &reached)
@@ -155,11 +155,11 @@ impl<M: Machine> GroupShared<M> {
 
     async fn resign(&self) {
         let found = self.electors();
-        let answers = self.would_lead(found.term, &found.others).await;
-        if answers.would.is_empty() {
+        let replies = self.would_lead(found.term, &found.others).await;
+        if replies.would.is_empty() {
             return;
         }
-        if !quorum(&found.configs, &answers.reached) && !self.successor_reaches_quorum(&found, &answers).await {
+        if !quorum(&found.configs, &replies.reached) && !self.successor_reaches_quorum(&found, &replies).await {
             return;
         }
         if self.leads() != Some(found.term) || self.fit() {
@@ -167,8 +167,8 @@ impl<M: Machine> GroupShared<M> {
         }
         {
             let mut resigning = self.resigning.lock();
-            // A deaf leader serves few: it does not rest long when its successor died.
-            let least = if self.is_deaf() { SILENCE + ASK_AGAIN } else { REST };
+            // An unreachable leader serves few, so it does not rest long when its successor died.
+            let least = if self.is_inbound_blocked() { SILENCE + ASK_AGAIN } else { REST };
             resigning.rest = (resigning.rest * 2).clamp(least, REST_MAX);
             resigning.next = Some(Instant::now() + resigning.rest);
         }
@@ -190,7 +190,7 @@ impl<M: Machine> GroupShared<M> {
         voter && metrics.state == ServerState::Follower && metrics.vote.leader_id.term == term
     }
 
-    /// Answers a leader that wants to lead no more.
+    /// Replies to a leader that no longer wants to lead.
     pub(crate) fn would_succeed(&self, ask: &Succeed) -> bool {
         let has_all = |last: LogId| (last.leader_id.term, last.index) >= ask.committed;
         let would = self.follows(ask.term) && self.fit() && self.log.ends(self.key).1.is_some_and(has_all);

@@ -162,10 +162,10 @@ impl<M: Machine> GroupShared<M> {
             (saved.at, saved.appended, saved.apply_ns) = (Instant::now(), appended, apply_ns);
         }
         self.counters.checkpoints.fetch_add(1, Ordering::Relaxed);
-        self.order_checkpoint().await
+        self.request_checkpoint().await
     }
 
-    pub(super) async fn order_checkpoint(&self) -> Result<(), ProposeError> {
+    pub(super) async fn request_checkpoint(&self) -> Result<(), ProposeError> {
         self.raft.trigger().snapshot().await.map_err(|e| ProposeError::Stopped(e.to_string()))
     }
 

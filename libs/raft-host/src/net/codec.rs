@@ -1,6 +1,6 @@
 //! Payload of a peer message. Version byte first, then a kind byte.
 
-use super::{Lead, PeerAnswer, PeerBody, PeerReply, PeerRequest, PreVote, Sleeper, SnapshotChunk, Succeed};
+use super::{HibernatingGroup, Lead, PeerBody, PeerReply, PeerReplyBody, PeerRequest, PreVote, SnapshotChunk, Succeed};
 use crate::{
     census::{get_census, put_census},
     checkpoint::{get_snapshot_meta, put_snapshot_meta},
@@ -30,23 +30,23 @@ fn get_chunk(r: &mut ByteReader) -> Result<SnapshotChunk, Bad> {
     })
 }
 
-fn put_sleepers(out: &mut Vec<u8>, sleepers: &[Sleeper]) {
-    out.put_u32_le(sleepers.len() as u32);
-    for sleeper in sleepers {
-        out.put_u64_le(sleeper.group.0);
-        out.put_u64_le(sleeper.to.0);
-        out.put_u64_le(sleeper.term);
-        out.put_u64_le(sleeper.index);
+fn put_hibernating(out: &mut Vec<u8>, hibernating_groups: &[HibernatingGroup]) {
+    out.put_u32_le(hibernating_groups.len() as u32);
+    for hibernating_group in hibernating_groups {
+        out.put_u64_le(hibernating_group.group.0);
+        out.put_u64_le(hibernating_group.to.0);
+        out.put_u64_le(hibernating_group.term);
+        out.put_u64_le(hibernating_group.index);
     }
 }
 
-fn get_sleepers(r: &mut ByteReader) -> Result<Vec<Sleeper>, Bad> {
-    let mut sleepers = Vec::new();
+fn get_hibernating(r: &mut ByteReader) -> Result<Vec<HibernatingGroup>, Bad> {
+    let mut hibernating_groups = Vec::new();
     for _ in 0..r.count()? {
         let (group, to) = (PartitionId(r.u64()?), ReplicaId(r.u64()?));
-        sleepers.push(Sleeper { group, to, term: r.u64()?, index: r.u64()? });
+        hibernating_groups.push(HibernatingGroup { group, to, term: r.u64()?, index: r.u64()? });
     }
-    Ok(sleepers)
+    Ok(hibernating_groups)
 }
 
 /// About how many bytes a long request takes; little for short ones.
@@ -54,7 +54,7 @@ pub(super) fn room_for(request: &PeerRequest) -> usize {
     match &request.body {
         PeerBody::Append(append) => append.entries.iter().map(codec::entry_bytes).sum(),
         PeerBody::Snapshot(chunk) | PeerBody::Restore(chunk) => chunk.data.len(),
-        PeerBody::Time(sleepers) => size_of_val(&sleepers[..]),
+        PeerBody::Time(hibernating_groups) => size_of_val(&hibernating_groups[..]),
         _ => 0,
     }
 }
@@ -70,7 +70,6 @@ pub(crate) fn encode_request(request: &PeerRequest) -> Bytes {
 pub(crate) fn put_request(out: &mut Vec<u8>, request: &PeerRequest) {
     out.push(VERSION);
     match &request.body {
-        PeerBody::Ping => out.push(0),
         PeerBody::Append(a) => {
             out.push(1);
             codec::put_vote(out, &a.vote);
@@ -104,11 +103,10 @@ pub(crate) fn put_request(out: &mut Vec<u8>, request: &PeerRequest) {
             out.push(12);
             put_chunk(out, s);
         }
-        // As the earlier version asks. It refuses kind 16.
-        PeerBody::Time(sleepers) if sleepers.is_empty() => out.push(14),
-        PeerBody::Time(sleepers) => {
+        PeerBody::Time(hibernating_groups) if hibernating_groups.is_empty() => out.push(14),
+        PeerBody::Time(hibernating_groups) => {
             out.push(16);
-            put_sleepers(out, sleepers);
+            put_hibernating(out, hibernating_groups);
         }
         PeerBody::Succeed(s) => {
             out.push(13);
@@ -134,7 +132,6 @@ pub(crate) fn decode_request(group: u64, to: u64, payload: Bytes) -> Result<Peer
     let mut r = ByteReader(payload);
     r.version()?;
     let body = match r.u8()? {
-        0 => PeerBody::Ping,
         1 => {
             let vote = codec::get_vote(&mut r)?;
             let prev_log_id = codec::get_opt_log_id(&mut r)?;
@@ -155,7 +152,7 @@ pub(crate) fn decode_request(group: u64, to: u64, payload: Bytes) -> Result<Peer
         11 => PeerBody::Refill(ReplicaId(r.u64()?)),
         12 => PeerBody::Restore(get_chunk(&mut r)?),
         14 => PeerBody::Time(Vec::new()),
-        16 => PeerBody::Time(get_sleepers(&mut r)?),
+        16 => PeerBody::Time(get_hibernating(&mut r)?),
         13 => PeerBody::Succeed(Succeed { term: r.u64()?, committed: (r.u64()?, r.u64()?), place: r.u32()? }),
         17 => PeerBody::Without(ReplicaId(r.u64()?)),
         15 => PeerBody::Lead(Lead { term: r.u64()?, last: codec::get_log_id(&mut r)? }),
@@ -176,8 +173,7 @@ pub(crate) fn encode_reply(reply: &PeerReply) -> Bytes {
 pub(crate) fn put_reply(out: &mut Vec<u8>, reply: &PeerReply) {
     out.push(VERSION);
     match &reply.0 {
-        PeerAnswer::Pong => out.push(0),
-        PeerAnswer::Append(a) => {
+        PeerReplyBody::Append(a) => {
             out.push(1);
             match a {
                 AppendReply::Success => out.push(0),
@@ -192,38 +188,38 @@ pub(crate) fn put_reply(out: &mut Vec<u8>, reply: &PeerReply) {
                 }
             }
         }
-        PeerAnswer::Vote(v) => {
+        PeerReplyBody::Vote(v) => {
             out.push(2);
             codec::put_vote(out, &v.vote);
             out.push(u8::from(v.vote_granted));
             codec::put_opt_log_id(out, v.last_log_id.as_ref());
         }
-        PeerAnswer::PreVote(granted, term) => {
+        PeerReplyBody::PreVote(granted, term) => {
             out.push(3);
             out.push(u8::from(*granted));
             out.put_u64_le(*term);
         }
-        PeerAnswer::SnapshotNext(offset) => {
+        PeerReplyBody::SnapshotNext(offset) => {
             out.push(4);
             out.put_u64_le(*offset);
         }
-        PeerAnswer::SnapshotDone(vote) => {
+        PeerReplyBody::SnapshotDone(vote) => {
             out.push(5);
             codec::put_vote(out, vote);
         }
-        PeerAnswer::Refused(why) => {
+        PeerReplyBody::Refused(why) => {
             out.push(6);
             codec::put_bytes(out, why.as_bytes());
         }
-        PeerAnswer::Census(census) => {
+        PeerReplyBody::Census(census) => {
             out.push(10);
             put_census(out, census);
         }
-        PeerAnswer::Refilled(index) => {
+        PeerReplyBody::Refilled(index) => {
             out.push(11);
             out.put_u64_le(*index);
         }
-        PeerAnswer::Time(wall, unheard, awake) => {
+        PeerReplyBody::Time(wall, unheard, awake) => {
             out.push(if awake.is_empty() { 14 } else { 16 });
             out.put_u64_le(*wall);
             out.put_u32_le(*unheard);
@@ -232,8 +228,8 @@ pub(crate) fn put_reply(out: &mut Vec<u8>, reply: &PeerReply) {
                 awake.iter().for_each(|place| out.put_u32_le(*place));
             }
         }
-        PeerAnswer::Succeed(would) => out.extend([13, u8::from(*would)]),
-        PeerAnswer::Lead(campaigns) => out.extend([15, u8::from(*campaigns)]),
+        PeerReplyBody::Succeed(would) => out.extend([13, u8::from(*would)]),
+        PeerReplyBody::Lead(campaigns) => out.extend([15, u8::from(*campaigns)]),
     }
 }
 
@@ -241,9 +237,8 @@ pub(crate) fn put_reply(out: &mut Vec<u8>, reply: &PeerReply) {
 pub(crate) fn decode_reply(payload: Bytes) -> Result<PeerReply, Bad> {
     let mut r = ByteReader(payload);
     r.version()?;
-    let answer = match r.u8()? {
-        0 => PeerAnswer::Pong,
-        1 => PeerAnswer::Append(match r.u8()? {
+    let reply = match r.u8()? {
+        1 => PeerReplyBody::Append(match r.u8()? {
             0 => AppendReply::Success,
             1 => AppendReply::PartialSuccess(codec::get_opt_log_id(&mut r)?),
             2 => AppendReply::Conflict,
@@ -253,50 +248,51 @@ pub(crate) fn decode_reply(payload: Bytes) -> Result<PeerReply, Bad> {
         2 => {
             let vote = codec::get_vote(&mut r)?;
             let vote_granted = r.u8()? != 0;
-            PeerAnswer::Vote(VoteReply { vote, vote_granted, last_log_id: codec::get_opt_log_id(&mut r)? })
+            PeerReplyBody::Vote(VoteReply { vote, vote_granted, last_log_id: codec::get_opt_log_id(&mut r)? })
         }
-        3 => PeerAnswer::PreVote(r.u8()? != 0, r.u64()?),
-        4 => PeerAnswer::SnapshotNext(r.u64()?),
-        5 => PeerAnswer::SnapshotDone(codec::get_vote(&mut r)?),
-        6 => PeerAnswer::Refused(r.string()?),
-        10 => PeerAnswer::Census(get_census(&mut r)?),
-        11 => PeerAnswer::Refilled(r.u64()?),
-        13 => PeerAnswer::Succeed(r.u8()? != 0),
-        14 => PeerAnswer::Time(r.u64()?, r.u32()?, Vec::new()),
+        3 => PeerReplyBody::PreVote(r.u8()? != 0, r.u64()?),
+        4 => PeerReplyBody::SnapshotNext(r.u64()?),
+        5 => PeerReplyBody::SnapshotDone(codec::get_vote(&mut r)?),
+        6 => PeerReplyBody::Refused(r.string()?),
+        10 => PeerReplyBody::Census(get_census(&mut r)?),
+        11 => PeerReplyBody::Refilled(r.u64()?),
+        13 => PeerReplyBody::Succeed(r.u8()? != 0),
+        14 => PeerReplyBody::Time(r.u64()?, r.u32()?, Vec::new()),
         16 => {
             let (wall, unheard) = (r.u64()?, r.u32()?);
             let awake = (0..r.count()?).map(|_| r.u32()).collect::<Result<_, Bad>>()?;
-            PeerAnswer::Time(wall, unheard, awake)
+            PeerReplyBody::Time(wall, unheard, awake)
         }
-        15 => PeerAnswer::Lead(r.u8()? != 0),
+        15 => PeerReplyBody::Lead(r.u8()? != 0),
         _ => return Err(Bad),
     };
     r.end()?;
-    Ok(PeerReply(answer))
+    Ok(PeerReply(reply))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The kinds of the earlier version are 14 without any group, so that both versions hear each other's heartbeats.
+    /// The kinds of the earlier version are 14 without any group, so both versions understand each other's heartbeats.
     #[test]
     fn heartbeats_are_read_as_written_and_without_groups_as_before() {
-        let sleeper = |n| Sleeper { group: PartitionId(n), to: ReplicaId(2 * n), term: 3 * n, index: 4 * n };
+        let hibernating_group =
+            |n| HibernatingGroup { group: PartitionId(n), to: ReplicaId(2 * n), term: 3 * n, index: 4 * n };
         for (groups, kind) in [(0, 14), (1, 16), (300, 16)] {
-            let sleepers: Vec<Sleeper> = (0..groups).map(sleeper).collect();
-            let body = PeerBody::Time(sleepers.clone());
+            let hibernating_groups: Vec<HibernatingGroup> = (0..groups).map(hibernating_group).collect();
+            let body = PeerBody::Time(hibernating_groups.clone());
             let bytes = encode_request(&PeerRequest { group: PartitionId(0), to: ReplicaId(0), body });
             assert_eq!(bytes[1], kind);
             let Ok(PeerRequest { body: PeerBody::Time(read), .. }) = decode_request(0, 0, bytes) else {
                 panic!("another request")
             };
-            assert_eq!(read, sleepers);
+            assert_eq!(read, hibernating_groups);
 
             let awake: Vec<u32> = (0..groups as u32).collect();
-            let bytes = encode_reply(&PeerReply(PeerAnswer::Time(5, 6, awake.clone())));
+            let bytes = encode_reply(&PeerReply(PeerReplyBody::Time(5, 6, awake.clone())));
             assert_eq!(bytes[1], kind);
-            let Ok(PeerReply(PeerAnswer::Time(5, 6, read))) = decode_reply(bytes) else { panic!("another answer") };
+            let Ok(PeerReply(PeerReplyBody::Time(5, 6, read))) = decode_reply(bytes) else { panic!("another answer") };
             assert_eq!(read, awake);
         }
     }

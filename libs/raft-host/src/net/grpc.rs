@@ -1,9 +1,9 @@
 //! The network between real nodes: one connection per ordered pair of nodes carries all groups. Mostly it does without
-//! HTTP (`peers`). With nodes of an earlier version it is a bidirectional stream of gRPC, which is here. A node calls
-//! on what it opened; the other one calls back on its own.
+//! HTTP (`peers`). Through a proxy that passes only HTTP it is a bidirectional stream of gRPC, which is here. A node
+//! sends requests on the connection that it opened; the other node sends its requests on its own connection.
 
 use super::{
-    NetError, PeerAnswer, PeerBody, PeerHandler, PeerNet, PeerReply, PeerRequest, codec,
+    NetError, PeerBody, PeerHandler, PeerNet, PeerReply, PeerReplyBody, PeerRequest, codec,
     peers::{self, PeerService, Unopened, WIRE_VERSION, net_error},
 };
 use async_trait::async_trait;
@@ -16,7 +16,7 @@ use fusefs_proto::raft::v1::{
     peer_server::{Peer, PeerServer},
 };
 use fusefs_types::{ClusterId, FsError, NodeId, auth::ClusterTokens, cluster::Member, limits};
-use fusefs_wire::{Wires, calls::Caller};
+use fusefs_wire::{Networking, framed::Caller};
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::{Mutex, RwLock};
 use std::{
@@ -41,7 +41,7 @@ use tonic::{
 /// Frames waiting for one connection.
 const QUEUE: usize = 4096;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A connection that answers no HTTP/2 ping is given up.
+/// A connection that responds to no HTTP/2 ping is given up.
 const KEEPALIVE: Duration = Duration::from_secs(2);
 
 /// The calling node.
@@ -53,11 +53,11 @@ pub struct GrpcSettings {
     pub node: NodeId,
     /// Where peers reach this node; those that remember another address learn it. Empty = not sent.
     pub address: String,
-    /// The newest is sent in the greeting, or in [`CREDENTIAL_METADATA`], where the receiver's own layer checks it
+    /// The newest is sent in the handshake, or in [`CREDENTIAL_METADATA`], where the receiver's own layer checks it
     /// ([`fusefs_listener::admit_peer`]).
     pub tokens: ClusterTokens,
     /// Plain text, or TLS.
-    pub wires: Wires,
+    pub networking: Networking,
 }
 
 impl GrpcSettings {
@@ -80,7 +80,7 @@ struct Connection {
     connecting: tokio::sync::Mutex<Option<(Instant, NetError)>>,
     /// The peer refused this node's cluster token at the last try.
     refused: AtomicBool,
-    /// The same for a greeting without HTTP that got no answer.
+    /// A handshake without HTTP got no reply at the last try.
     silent: AtomicBool,
 }
 
@@ -89,7 +89,7 @@ struct Connection {
 enum Active {
     /// Without HTTP.
     Calls(Arc<Caller>),
-    /// Its peer is of an earlier version.
+    /// Only HTTP reaches its peer.
     Stream(Arc<PeerStream>),
 }
 
@@ -179,13 +179,13 @@ async fn connect(settings: Arc<GrpcSettings>, connection: Arc<Connection>) -> Re
 }
 
 async fn open(settings: &GrpcSettings, connection: &Connection) -> Result<Active, NetError> {
-    let (wires, addr, shown) = (&settings.wires, connection.addr.as_str(), settings.tokens.credential());
-    let mut opened = peers::open(wires, addr, hello(settings, shown.clone()), CONNECT_TIMEOUT).await;
+    let (networking, addr, shown) = (&settings.networking, connection.addr.as_str(), settings.tokens.credential());
+    let mut opened = peers::open(networking, addr, hello(settings, shown.clone()), CONNECT_TIMEOUT).await;
     // The peer may not have read its new token file yet.
     if matches!(opened, Err(Unopened::Refused))
         && let Some(other) = settings.tokens.instead_of(&shown)
     {
-        opened = peers::open(wires, addr, hello(settings, other), CONNECT_TIMEOUT).await;
+        opened = peers::open(networking, addr, hello(settings, other), CONNECT_TIMEOUT).await;
     }
     match opened {
         Ok(caller) => {
@@ -203,11 +203,11 @@ async fn open(settings: &GrpcSettings, connection: &Connection) -> Result<Active
             return Err(e);
         }
         Err(Unopened::Denied(e)) => return Err(e),
-        // One that is busy, or that was restarted just now, answers next time.
+        // A peer that is busy, or that was restarted just now, responds next time.
         Err(Unopened::Silent) if !connection.silent.swap(true, Ordering::Relaxed) => {
             return Err(net_error("the peer does not answer"));
         }
-        Err(Unopened::Silent | Unopened::Earlier) => {}
+        Err(Unopened::Silent | Unopened::OnlyHttp) => {}
     }
     let (frames, replies) = open_stream(settings, connection).await?;
     let stream = Arc::new(PeerStream { frames, next: AtomicU64::new(1), waiting: Mutex::new(Some(HashMap::new())) });
@@ -225,7 +225,7 @@ async fn open_stream(settings: &GrpcSettings, connection: &Connection) -> Result
         .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW);
-    let connector = settings.wires.connector(CONNECT_TIMEOUT);
+    let connector = settings.networking.connector(CONNECT_TIMEOUT);
     let channel = endpoint.connect_with_connector(connector).await.map_err(|e| {
         connection.refused.store(false, Ordering::Relaxed); // it is away, which says more
         net_error(e)
@@ -345,7 +345,7 @@ impl PeerNet for GrpcNet {
     }
 }
 
-/// The receiving side for nodes of an earlier version, for tonic's router.
+/// The receiving side for nodes behind an HTTP proxy, for tonic's router.
 pub struct GrpcServer(PeerService);
 
 impl GrpcServer {
@@ -389,7 +389,7 @@ async fn serve(peers: PeerService, mut calls: Streaming<PeerFrame>, replies: Rep
         }
     };
     // Appends, the only frequent calls, are served by this task: they wait for others and do little themselves. When
-    // the caller is gone, they end in the middle, like an answer that is lost.
+    // the caller is gone, they end in the middle, like a reply that is lost.
     let mut appends = FuturesUnordered::new();
     loop {
         let frame = tokio::select! {
@@ -410,7 +410,7 @@ async fn serve(peers: PeerService, mut calls: Streaming<PeerFrame>, replies: Rep
         let served = async move {
             let reply = match request {
                 Ok(request) => handler.handle(from, request).await,
-                Err(e) => PeerReply(PeerAnswer::Refused(e.to_string())),
+                Err(e) => PeerReply(PeerReplyBody::Refused(e.to_string())),
             };
             let call = Call { group, to, payload: codec::encode_reply(&reply) };
             let _ = replies.send(Ok(PeerFrame { id, body: Some(Body::Call(call)) })).await;
@@ -430,8 +430,8 @@ mod tests {
     #[test]
     fn addresses_that_are_not_in_use_are_forgotten() {
         let (cluster, node, address) = (ClusterId(1), NodeId(1), String::new());
-        let (tokens, wires) = (ClusterTokens::default(), Wires::default());
-        let net = GrpcNet::new(GrpcSettings { cluster, node, address, tokens, wires });
+        let (tokens, networking) = (ClusterTokens::default(), Networking::default());
+        let net = GrpcNet::new(GrpcSettings { cluster, node, address, tokens, networking });
         let (frames, _rx) = mpsc::channel(1);
         let stream = PeerStream { frames, next: AtomicU64::new(1), waiting: Mutex::new(Some(HashMap::new())) };
         *net.connection("open:1").active.write() = Some(Active::Stream(Arc::new(stream)));

@@ -1,7 +1,7 @@
 //! A seeded network in memory: delay, loss, duplication, cuts in one or both directions. Under a current-thread runtime
 //! with paused time a seed replays.
 
-use super::{NetError, PeerAnswer, PeerBody, PeerHandler, PeerNet, PeerReply, PeerRequest, codec};
+use super::{NetError, PeerHandler, PeerNet, PeerReply, PeerRequest, codec};
 use async_trait::async_trait;
 use fusefs_types::{NodeId, cluster::Member, limits};
 use parking_lot::Mutex;
@@ -42,12 +42,10 @@ struct MemNetState {
     handlers: BTreeMap<NodeId, Weak<dyn PeerHandler>>,
     /// (from, to) pairs that lose everything.
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// Nodes at which no request arrives; answers to their own do.
-    deaf: BTreeSet<NodeId>,
-    /// What they answer is lost.
+    /// Nodes at which no request arrives; replies to their own requests do.
+    inbound_blocked: BTreeSet<NodeId>,
+    /// Nodes whose replies are lost.
     mute: BTreeSet<NodeId>,
-    /// Nodes of the earlier version.
-    outdated: BTreeSet<NodeId>,
     /// Nodes behind a slow link: its bytes per second, and until when it is busy.
     narrow: BTreeMap<NodeId, (u64, Instant)>,
     delivered: u64,
@@ -87,9 +85,8 @@ impl MemNet {
             settings,
             handlers: BTreeMap::new(),
             cut: BTreeSet::new(),
-            deaf: BTreeSet::new(),
+            inbound_blocked: BTreeSet::new(),
             mute: BTreeSet::new(),
-            outdated: BTreeSet::new(),
             narrow: BTreeMap::new(),
             delivered: 0,
             sent_bytes: 0,
@@ -125,20 +122,14 @@ impl MemNet {
         }
     }
 
-    /// No request arrives at a node any more, while its own are answered: a firewall in front of its port.
-    pub fn deafen(&self, node: NodeId) {
-        self.0.lock().deaf.insert(node);
+    /// No request arrives at a node any more, while its own get replies: a firewall in front of its port.
+    pub fn block_inbound(&self, node: NodeId) {
+        self.0.lock().inbound_blocked.insert(node);
     }
 
-    /// What a node answers is lost, while its own requests are answered.
+    /// A node's replies are lost, while its own requests get replies.
     pub fn mute(&self, node: NodeId) {
         self.0.lock().mute.insert(node);
-    }
-
-    /// A node answers as the earlier version does, which knows no order to take over, and no heartbeat that speaks for
-    /// groups.
-    pub fn outdate(&self, node: NodeId) {
-        self.0.lock().outdated.insert(node);
     }
 
     /// Requests to a node queue on one link of so many bytes per second, also those whose callers give up.
@@ -158,7 +149,7 @@ impl MemNet {
     pub fn heal(&self) {
         let mut st = self.0.lock();
         st.cut.clear();
-        st.deaf.clear();
+        st.inbound_blocked.clear();
         st.mute.clear();
     }
 
@@ -195,20 +186,10 @@ impl MemNet {
     }
 
     async fn deliver(&self, from: NodeId, to: NodeId, request: PeerRequest) -> Option<PeerReply> {
-        let delay = self.leg(from, to).filter(|_| !self.0.lock().deaf.contains(&to))?;
+        let delay = self.leg(from, to).filter(|_| !self.0.lock().inbound_blocked.contains(&to))?;
         tokio::time::sleep_until(Instant::now() + delay).await;
         let handler = self.handler(to)?;
-        let unknown = match &request.body {
-            PeerBody::Lead(_) | PeerBody::Without(_) => true,
-            PeerBody::Time(sleepers) => !sleepers.is_empty(),
-            _ => false,
-        };
-        let unknown = unknown && self.0.lock().outdated.contains(&to);
-        let reply = if unknown {
-            PeerReply(PeerAnswer::Refused("undecodable bytes".into()))
-        } else {
-            handler.handle(from, request).await
-        };
+        let reply = handler.handle(from, request).await;
         let back = self.leg(to, from).filter(|_| !self.0.lock().mute.contains(&to))?;
         tokio::time::sleep_until(Instant::now() + back).await;
         // Through the wire encoding, so that the simulation exercises it.
@@ -227,7 +208,7 @@ impl PeerNet for MemEndpoint {
         let delay = {
             let mut st = self.net.0.lock();
             let cut = st.cut.contains(&(self.node, to.node)) || st.cut.contains(&(to.node, self.node));
-            if cut || st.deaf.contains(&to.node) || st.mute.contains(&to.node) {
+            if cut || st.inbound_blocked.contains(&to.node) || st.mute.contains(&to.node) {
                 return false;
             }
             st.delay()

@@ -1,7 +1,7 @@
 //! Messages between hosts and the two networks that carry them.
 
 pub(crate) mod codec;
-pub(crate) mod group_wires;
+pub(crate) mod group_links;
 mod grpc;
 #[cfg(any(test, feature = "test-hooks"))]
 mod mem;
@@ -37,25 +37,23 @@ pub struct PeerRequest {
     pub(crate) body: PeerBody,
 }
 
-/// What is asked.
+/// The body of a request.
 #[derive(Clone, Debug)]
 pub(crate) enum PeerBody {
-    /// Node heartbeat of older versions.
-    Ping,
-    /// Node heartbeat: what does your clock show, and do your heartbeats reach me? It also speaks for the leaders of
-    /// groups that sleep (PROTOCOL 25), as long as the receiver's replicas have all that these leaders have.
-    Time(Vec<Sleeper>),
+    /// Node heartbeat: what does your clock show, and do your heartbeats reach me? It also stands in for the leaders of
+    /// hibernating groups (PROTOCOL 25), as long as the receiver's replicas have all that these leaders have.
+    Time(Vec<HibernatingGroup>),
     /// Log entries.
     Append(AppendRequest),
     /// Vote.
     Vote(VoteRequest),
     /// Would you vote for me? Changes nothing.
     PreVote(PreVote),
-    /// Would you lead in my place? Only a leader asks.
+    /// Would you lead in my place? Only a leader sends this.
     Succeed(Succeed),
-    /// Do you reach a quorum without this replica? Only a leader asks that reaches none itself. Changes nothing.
+    /// Do you reach a quorum without this replica? Only a leader that reaches none itself sends this. Changes nothing.
     Without(ReplicaId),
-    /// Campaign at once, and get my vote. Only a leader asks (`group/transfer.rs`).
+    /// Campaign at once, and get my vote. Only a leader sends this (`group/transfer.rs`).
     Lead(Lead),
     /// Part of a checkpoint file.
     Snapshot(SnapshotChunk),
@@ -63,13 +61,13 @@ pub(crate) enum PeerBody {
     Census,
     /// Send your whole state to this replica, which has lost its disk.
     Refill(ReplicaId),
-    /// Part of the answer to [`PeerBody::Refill`].
+    /// Part of the reply to [`PeerBody::Refill`].
     Restore(SnapshotChunk),
 }
 
 /// A group whose leader lives and has nothing to do, as the leader's node says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Sleeper {
+pub(crate) struct HibernatingGroup {
     pub group: PartitionId,
     /// Receiving replica.
     pub to: ReplicaId,
@@ -79,7 +77,7 @@ pub(crate) struct Sleeper {
     pub index: u64,
 }
 
-/// Question before an election (PROTOCOL 24).
+/// The query before an election (PROTOCOL 24).
 #[derive(Clone, Debug)]
 pub(crate) struct PreVote {
     /// Term the candidate would use.
@@ -88,7 +86,7 @@ pub(crate) struct PreVote {
     pub last_log: Option<LogId>,
 }
 
-/// Question of a leader that should lead no more.
+/// The query of a leader that should no longer lead.
 #[derive(Clone, Debug)]
 pub(crate) struct Succeed {
     /// Its term.
@@ -99,7 +97,7 @@ pub(crate) struct Succeed {
     pub place: u32,
 }
 
-/// Order of a leader that hands over.
+/// The request of a leader that transfers leadership.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lead {
     /// Its term.
@@ -117,7 +115,7 @@ pub(crate) struct SnapshotChunk {
     pub meta: SnapshotMeta,
     /// Bytes of the whole file.
     pub total: u64,
-    /// Place of `data`. `data` empty and `offset` 0 asks where to start.
+    /// Position of `data`. An empty `data` with `offset` 0 queries where to start.
     pub offset: u64,
     /// CRC32C of `data`.
     pub crc: u32,
@@ -125,17 +123,16 @@ pub(crate) struct SnapshotChunk {
     pub data: Bytes,
 }
 
-/// Answer to a [`PeerRequest`].
+/// The reply to a [`PeerRequest`].
 #[derive(Debug)]
-pub struct PeerReply(pub(crate) PeerAnswer);
+pub struct PeerReply(pub(crate) PeerReplyBody);
 
-/// What is answered.
+/// The body of a reply.
 #[derive(Debug)]
-pub(crate) enum PeerAnswer {
-    Pong,
+pub(crate) enum PeerReplyBody {
     /// Nanoseconds since 1970 by the receiver's own clock, and for how many milliseconds its own heartbeats to the
-    /// sender have gone unanswered or it could open no connection to the sender. And the places of those [`Sleeper`]s
-    /// that must stay awake: the receiver's replica lacks something, or follows no such leader.
+    /// sender have got no reply or it could open no connection to the sender. And the indices of those
+    /// [`HibernatingGroup`]s that must stay awake: the receiver's replica lacks something, or follows no such leader.
     Time(u64, u32, Vec<u32>),
     Append(AppendReply),
     Vote(VoteReply),
@@ -153,22 +150,22 @@ pub(crate) enum PeerAnswer {
     Census(Census),
     /// The state up to this index has arrived.
     Refilled(u64),
-    /// Not served; the reason is for people.
+    /// The request was not served; the reason is for operators.
     Refused(String),
 }
 
-/// Why a call got no answer.
+/// Why a call got no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct NetError(pub String);
 
-/// Sends a message to the node of a member and waits for its answer.
+/// Sends a message to the node of a member and waits for its reply.
 #[async_trait]
 pub trait PeerNet: Send + Sync + 'static {
     /// One call. The future may be dropped at any time (the caller's timeout).
     ///
     /// # Errors
-    /// Unreachable, or the connection broke before the answer.
+    /// Unreachable, or the connection broke before the reply.
     async fn call(&self, to: &Member, request: PeerRequest) -> Result<PeerReply, NetError>;
     /// Whether the member's node accepts a new connection now.
     async fn opens(&self, _to: &Member) -> bool {

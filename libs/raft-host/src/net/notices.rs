@@ -1,12 +1,12 @@
-//! News of commits, which wait for entries that take them along.
+//! Commit notices, which wait for entries that take them along.
 //!
-//! openraft tells each follower of each commit in an append without entries, and sends it no new ones before that is
-//! answered. With one writer that is every other message. The next entries say the same, so such news wait here, and
-//! go out on their own only when no entries follow. Followers execute what was committed that much later. A new leader
-//! needs no news: it has the entries, and commits them with its first one.
+//! openraft notifies each follower of each commit in an append without entries, and sends it no new ones before it has
+//! the reply. With one writer that is every other message. The next entries say the same, so such notices wait here,
+//! and go out on their own only when no entries follow. Followers execute what was committed that much later. A new
+//! leader needs no notice: it has the entries, and commits them with its first one.
 //!
-//! An append that asks anything is no such news: a heartbeat says nothing new, and for a read openraft makes a wire of
-//! its own, which has carried no entries (PROTOCOL 26).
+//! An append that queries anything is no such notice: a heartbeat says nothing new, and for a read openraft makes a
+//! link of its own, which has carried no entries (PROTOCOL 26).
 
 use crate::raft::{AppendRequest, LogId, Vote};
 use fusefs_types::cluster::Member;
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 /// appends renew.
 pub(super) const WAIT: Duration = Duration::from_millis(20);
 
-/// What a replica was told on this wire with the last entries that it took, and since.
+/// What a replica was sent on this link with the last entries that it took, and since.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Carried {
     vote: Vote,

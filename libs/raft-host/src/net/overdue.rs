@@ -2,9 +2,9 @@
 //!
 //! openraft abandons an append after one heartbeat interval and asks for the same entries again. On a link that needs
 //! longer for them, every retry would queue behind the previous one and time out too. So the first append stays in
-//! flight, and the retry gets its answer. To raft that is a delayed reply to an equal request.
+//! flight, and the retry gets its reply. To raft that is a delayed reply to an equal request.
 
-use super::group_wires::Rpc;
+use super::group_links::Rpc;
 use crate::raft::{AppendReply, AppendRequest, LogId, Vote};
 use futures::future::BoxFuture;
 use tokio::{runtime::Handle, task::JoinHandle};
@@ -41,8 +41,8 @@ impl Overdue {
         reply
     }
 
-    /// The answer to a retry. None: no abandoned append begins at the same entry, or it has failed.
-    pub(super) async fn answer(&mut self, retry: AppendSpan) -> Option<AppendReply> {
+    /// The reply to a retry. None: no abandoned append begins at the same entry, or it has failed.
+    pub(super) async fn reply(&mut self, retry: AppendSpan) -> Option<AppendReply> {
         let reply = match &mut self.0 {
             Some((span, task)) if (span.vote, span.prev) == (retry.vote, retry.prev) => Some((span.last, task.await)),
             _ => None,
@@ -70,7 +70,7 @@ impl Drop for Overdue {
     }
 }
 
-/// Moves an unanswered append into a task when it is dropped. Most appends are answered in time, and need none.
+/// Moves an append without a reply into a task when it is dropped. Most appends get theirs in time, and need no task.
 struct Watched<'a> {
     overdue: &'a mut Overdue,
     span: AppendSpan,

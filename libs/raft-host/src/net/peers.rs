@@ -1,21 +1,21 @@
-//! Raft between nodes as calls without HTTP (`fusefs_wire::calls`). A node calls on the connection that it has opened;
-//! the other one calls back on its own.
+//! Raft between nodes as calls without HTTP (`fusefs_wire::framed`). A node calls on the connection that it has opened;
+//! the other node calls on its own connection.
 
-use super::{NetError, PeerAnswer, PeerBody, PeerHandler, PeerReply, PeerRequest, codec};
+use super::{NetError, PeerBody, PeerHandler, PeerReply, PeerReplyBody, PeerRequest, codec};
 use crate::codec::{Bad, VERSION};
 use bytes::{Buf, BufMut, Bytes};
 use fusefs_listener::Peers;
-use fusefs_proto::{calls, raft::v1::Hello};
+use fusefs_proto::{framed, raft::v1::Hello};
 use fusefs_types::{ClusterId, NodeId, limits};
 use fusefs_wire::{
-    Wires,
-    calls::{Answering, Answers, CallRefusal, Caller, Message, OpenFault},
+    Networking,
+    framed::{CallHandler, CallRefusal, Caller, Message, OpenFault, PendingReply},
 };
 use prost::Message as _;
 use std::{future::ready, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
-/// Version of the payloads, as nodes tell it to each other.
+/// Version of the payloads, as nodes report it to each other.
 pub(super) const WIRE_VERSION: u32 = VERSION as u32;
 /// Longest address that a peer may send.
 const ADDRESS_BYTES_MAX: usize = 300;
@@ -34,30 +34,35 @@ pub(super) enum Unopened {
     Refused,
     /// It takes no calls of this node, or not yet.
     Denied(NetError),
-    /// It is of an earlier version, and speaks gRPC alone.
-    Earlier,
-    /// It did not answer: it is busy or ending, or something in between waits for HTTP.
+    /// Only HTTP reaches it, so it needs gRPC.
+    OnlyHttp,
+    /// It did not respond: it is busy or ending, or something in between waits for HTTP.
     Silent,
 }
 
-/// Opens a connection, and shows the cluster token in `hello`. `patience`: limit of a TCP connect, and of the answer.
-pub(super) async fn open(wires: &Wires, addr: &str, hello: Hello, patience: Duration) -> Result<Caller, Unopened> {
-    let stream = wires.connect(addr, patience).await.map_err(|e| Unopened::Away(net_error(e)))?;
-    let greeting = Message::new(calls::PEER, hello.encoded_len(), |out| calls::put(&hello, out));
-    let opening = Caller::open(stream, greeting, limits::GRPC_MESSAGE_BYTES_MAX);
+/// Opens a connection, and shows the cluster token in `hello`. `patience`: limit of a TCP connect, and of the reply.
+pub(super) async fn open(
+    networking: &Networking,
+    addr: &str,
+    hello: Hello,
+    patience: Duration,
+) -> Result<Caller, Unopened> {
+    let stream = networking.connect(addr, patience).await.map_err(|e| Unopened::Away(net_error(e)))?;
+    let handshake = Message::new(framed::PEER, hello.encoded_len(), |out| framed::put(&hello, out));
+    let opening = Caller::open(stream, handshake, limits::GRPC_MESSAGE_BYTES_MAX);
     let Ok(opened) = timeout(patience, opening).await else { return Err(Unopened::Silent) };
     match opened {
         Ok(caller) => Ok(caller),
-        Err(OpenFault::OtherSpeech) => Err(Unopened::Earlier),
+        Err(OpenFault::OtherSpeech) => Err(Unopened::OnlyHttp),
         Err(OpenFault::Broken) => Err(Unopened::Silent),
-        Err(OpenFault::Refused(CallRefusal::Stranger, _)) => Err(Unopened::Refused),
+        Err(OpenFault::Refused(CallRefusal::Unauthenticated, _)) => Err(Unopened::Refused),
         Err(OpenFault::Refused(_, text)) => Err(Unopened::Denied(NetError(text))),
     }
 }
 
-/// Sends a message, and waits for its answer.
+/// Sends a message, and waits for its reply.
 pub(super) async fn ask(caller: &Caller, request: &PeerRequest) -> Result<PeerReply, NetError> {
-    let message = Message::new(calls::RAFT, ROOM + codec::room_for(request), |out| {
+    let message = Message::new(framed::RAFT, ROOM + codec::room_for(request), |out| {
         out.put_u64_le(request.group.0);
         out.put_u64_le(request.to.0);
         codec::put_request(out, request);
@@ -66,7 +71,7 @@ pub(super) async fn ask(caller: &Caller, request: &PeerRequest) -> Result<PeerRe
     codec::decode_reply(reply).map_err(net_error)
 }
 
-/// What a node's port answers to its peers.
+/// What a node's port serves to its peers.
 #[derive(Clone)]
 pub struct PeerService {
     cluster: ClusterId,
@@ -99,14 +104,14 @@ impl PeerService {
         Ok(node)
     }
 
-    /// What answers the calls of a node that was met.
+    /// The handler for the calls of a node that has completed the handshake.
     fn calls_of(&self, from: NodeId) -> PeerCalls {
         PeerCalls { from, handler: Arc::clone(&self.handler) }
     }
 }
 
 impl Peers for PeerService {
-    fn accept(&self, hello: &Hello) -> Result<Box<dyn Answers<Load = ()>>, &'static str> {
+    fn accept(&self, hello: &Hello) -> Result<Box<dyn CallHandler<Load = ()>>, &'static str> {
         Ok(Box::new(self.calls_of(self.meet(hello)?)))
     }
 }
@@ -125,7 +130,7 @@ fn addressed(mut request: Bytes) -> Result<PeerRequest, Bad> {
     codec::decode_request(group, to, request)
 }
 
-impl Answers for PeerCalls {
+impl CallHandler for PeerCalls {
     type Load = ();
 
     /// A node that is shut down ends its connections, so that callers look for its successor.
@@ -134,9 +139,9 @@ impl Answers for PeerCalls {
     }
 
     /// Appends, the only frequent calls, are served by the task that reads them: they wait for others and do little
-    /// themselves. When the caller is gone, they end in the middle, like an answer that is lost. All others must not.
-    fn answer(&self, kind: u8, request: Bytes, (): ()) -> Answering<()> {
-        if kind != calls::RAFT {
+    /// themselves. When the caller is gone, they end in the middle, like a reply that is lost. All others must not.
+    fn reply(&self, kind: u8, request: Bytes, (): ()) -> PendingReply<()> {
+        if kind != framed::RAFT {
             return Box::pin(ready((Message::refusal(CallRefusal::Unknown), ())));
         }
         let (from, handler, request) = (self.from, Arc::clone(&self.handler), addressed(request));
@@ -144,9 +149,9 @@ impl Answers for PeerCalls {
         let served = async move {
             let reply = match request {
                 Ok(request) => handler.handle(from, request).await,
-                Err(e) => PeerReply(PeerAnswer::Refused(e.to_string())),
+                Err(e) => PeerReply(PeerReplyBody::Refused(e.to_string())),
             };
-            (Message::answer(ROOM, |out| codec::put_reply(out, &reply)), ())
+            (Message::reply(ROOM, |out| codec::put_reply(out, &reply)), ())
         };
         if append {
             return Box::pin(served);
@@ -162,7 +167,7 @@ mod tests {
     use fusefs_types::{PartitionId, ReplicaId};
     use tokio::sync::{Notify, Semaphore};
 
-    /// Answers when the test allows it.
+    /// Replies when the test allows it.
     struct Slow {
         allowed: Semaphore,
         done: Notify,
@@ -173,11 +178,11 @@ mod tests {
         async fn handle(&self, _: NodeId, _: PeerRequest) -> PeerReply {
             self.allowed.acquire().await.unwrap().forget();
             self.done.notify_one();
-            PeerReply(PeerAnswer::Pong)
+            PeerReply(PeerReplyBody::Time(0, 0, Vec::new()))
         }
     }
 
-    /// A vote counts in this node from then on, whether its candidate hears of it or not.
+    /// A vote counts in this node from then on, whether its candidate learns of it or not.
     #[tokio::test]
     async fn what_is_no_append_goes_on_when_its_caller_is_gone() {
         let slow = Arc::new(Slow { allowed: Semaphore::new(0), done: Notify::new() });
@@ -185,7 +190,7 @@ mod tests {
         let request = PeerRequest { group: PartitionId(0), to: ReplicaId(0), body: PeerBody::Time(Vec::new()) };
         codec::put_request(&mut bytes, &request);
         let peer = PeerService::new(ClusterId(1), slow.clone()).calls_of(NodeId(2));
-        drop(peer.answer(calls::RAFT, bytes.into(), ()));
+        drop(peer.reply(framed::RAFT, bytes.into(), ()));
         slow.allowed.add_permits(1);
         timeout(Duration::from_secs(10), slow.done.notified()).await.unwrap();
     }

@@ -1,15 +1,15 @@
 //! Appends that leave before openraft asks for them (`docs/design/replication.md`; Ongaro's thesis, 10.2.2).
 //!
-//! openraft sends a follower the next entries when it has answered those before. Where that takes long, the wire sends
-//! what the leader appends meanwhile, and keeps the answers for the time when openraft asks. These are ordinary appends
-//! of the same leader, so followers need to know nothing about it. Whatever is no success ends the pipeline: openraft
-//! goes on from what it has heard, and a follower may get entries twice.
+//! openraft sends a follower the next entries when it has replied to those before. Where that takes long, the link
+//! sends what the leader appends meanwhile, and keeps the replies until openraft asks. These are ordinary appends of
+//! the same leader, so followers need to know nothing about it. Anything but a success ends the pipeline: openraft goes
+//! on from what it has received, and a follower may get entries twice.
 //!
-//! Appends get on only while openraft waits for one. It takes each answer for that to an append which has just left, so
-//! its time of the last quorum is too late: leases rest on [`GroupWires::acked`] alone.
+//! Appends make progress only while openraft waits for one. It takes each reply for that to an append which has just
+//! left, so its time of the last quorum is too late: leases rest on [`GroupLinks::acked`] alone.
 
 use super::{
-    group_wires::{GroupWires, Rpc},
+    group_links::{GroupLinks, Rpc},
     notices::Carried,
     traffic::APPENDS_IN_FLIGHT,
 };
@@ -25,7 +25,7 @@ const AHEAD_BYTES_MAX: usize = 256 << 10;
 
 /// The appends of one leader that are under way to one follower, each behind the one before.
 pub(super) struct Pipeline {
-    wires: Arc<GroupWires>,
+    links: Arc<GroupLinks>,
     to: Member,
     vote: Vote,
     /// The follower has said that its log is the leader's up to here.
@@ -39,10 +39,10 @@ pub(super) struct Pipeline {
 
 impl Pipeline {
     /// An empty one for a follower that has stored what is before this append. None: it is catching up.
-    pub(super) fn before(wires: &Arc<GroupWires>, to: &Member, append: &AppendRequest) -> Option<Pipeline> {
-        let stored = append.prev_log_id.filter(|prev| wires.last_index().saturating_sub(prev.index) <= LACKS_MAX)?;
-        let (wires, to, flights) = (Arc::clone(wires), to.clone(), FuturesOrdered::new());
-        Some(Pipeline { wires, to, vote: append.vote, stored, sent: stored, told: None, flights })
+    pub(super) fn before(links: &Arc<GroupLinks>, to: &Member, append: &AppendRequest) -> Option<Pipeline> {
+        let stored = append.prev_log_id.filter(|prev| links.last_index().saturating_sub(prev.index) <= LACKS_MAX)?;
+        let (links, to, flights) = (Arc::clone(links), to.clone(), FuturesOrdered::new());
+        Some(Pipeline { links, to, vote: append.vote, stored, sent: stored, told: None, flights })
     }
 
     /// Whether this append is of the same leader, ends with an entry that this leader has made, and begins with
@@ -52,28 +52,28 @@ impl Pipeline {
         own && append.vote == self.vote && append.prev_log_id.is_some_and(|prev| prev.index <= self.stored.index)
     }
 
-    /// Whether entries have left of which openraft does not know, once it has heard that the follower has `stored`.
+    /// Whether entries were sent of which openraft does not know, once it has learned that the follower has `stored`.
     pub(super) fn is_ahead_of(&self, stored: Option<LogId>) -> bool {
         Some(self.sent) > stored
     }
 
-    /// What the follower was told, with `last` as the last entry of which openraft knows.
+    /// What the follower was sent, with `last` as the last entry of which openraft knows.
     pub(super) fn carried(&self, last: Option<LogId>) -> Carried {
         Carried::new(self.vote, last, self.told)
     }
 
-    /// Answers an append with entries that the pipeline [`Self::reaches`], as soon as the follower has any of them. The
-    /// pipeline must not be used after an answer that confirms none.
-    pub(super) async fn answer(&mut self, append: AppendRequest) -> Rpc<AppendReply> {
+    /// Replies to an append with entries that the pipeline [`Self::reaches`], as soon as the follower has any of them.
+    /// The pipeline must not be used after a reply that confirms none.
+    pub(super) async fn reply(&mut self, append: AppendRequest) -> Rpc<AppendReply> {
         let (prev, last) = (append.prev_log_id, append.entries.last().map(|entry| entry.log_id));
         let committed = append.leader_commit;
         if prev == Some(self.sent) {
             self.send(append);
         }
         while prev == Some(self.stored) {
-            let (wires, to) = (&self.wires, self.to.replica.0);
+            let (links, to) = (&self.links, self.to.replica.0);
             let has_room = self.flights.len() < APPENDS_IN_FLIGHT;
-            let following = following(wires, to, self.vote, self.sent);
+            let following = following(links, to, self.vote, self.sent);
             tokio::select! {
                 biased;
                 landed = self.flights.next() => match landed {
@@ -85,7 +85,7 @@ impl Pipeline {
                     Some((_, other)) => return other,
                 },
                 append = following, if has_room => {
-                    self.wires.traffic.count_pipelined();
+                    self.links.traffic.count_pipelined();
                     self.send(AppendRequest { leader_commit: committed, ..append });
                 }
             }
@@ -98,8 +98,8 @@ impl Pipeline {
     fn send(&mut self, append: AppendRequest) {
         let last = append.entries.last().map_or(self.sent, |entry| entry.log_id);
         (self.sent, self.told) = (last, append.leader_commit);
-        let (wires, to) = (Arc::clone(&self.wires), self.to.clone());
-        self.flights.push_back(async move { (last, wires.append(&to, append).await) }.boxed());
+        let (links, to) = (Arc::clone(&self.links), self.to.clone());
+        self.flights.push_back(async move { (last, links.append(&to, append).await) }.boxed());
     }
 }
 
@@ -109,17 +109,17 @@ fn is_of(leader: Vote, entry: &LogEntry) -> bool {
 }
 
 /// The append behind the entry `sent`, when it is the follower's turn for one and the leader has entries for it.
-async fn following(wires: &GroupWires, follower: u64, vote: Vote, sent: LogId) -> AppendRequest {
-    wires.traffic.turn(follower).await;
+async fn following(links: &GroupLinks, follower: u64, vote: Vote, sent: LogId) -> AppendRequest {
+    links.traffic.turn(follower).await;
     loop {
-        let appended = wires.appended.notified();
-        let lacks = wires.last_index().saturating_sub(sent.index);
+        let appended = links.appended.notified();
+        let lacks = links.last_index().saturating_sub(sent.index);
         if lacks == 0 {
             appended.await;
             continue;
         }
         let next = sent.index + 1;
-        let read = (lacks <= LACKS_MAX).then(|| wires.log.entries(wires.key, next, u64::MAX, AHEAD_BYTES_MAX));
+        let read = (lacks <= LACKS_MAX).then(|| links.log.entries(links.key, next, u64::MAX, AHEAD_BYTES_MAX));
         // If the log cannot be read, openraft meets that, too.
         let entries = read.and_then(Result::ok).unwrap_or_default();
         // Entries of a later term are a successor's, which may have replaced `sent`.

@@ -1,8 +1,8 @@
 //! openraft's network on top of [`super::PeerNet`].
 
 use super::{
-    PeerAnswer, PeerBody, SnapshotChunk,
-    group_wires::{GroupWires, Rpc, unreachable},
+    PeerBody, PeerReplyBody, SnapshotChunk,
+    group_links::{GroupLinks, Rpc, unreachable},
     notices::{self, Carried},
     overdue::{AppendSpan, Overdue},
     pipeline::Pipeline,
@@ -29,7 +29,7 @@ use tokio::time::Instant;
 
 /// An unreachable follower is tried again this often.
 const BACKOFF: Duration = Duration::from_millis(50);
-/// A follower that does not take news of a commit in time hears them with the next heartbeat.
+/// A follower that does not take a commit notice in time learns of the commit with the next heartbeat.
 const NEWS_TIMEOUT: Duration = Duration::from_millis(250);
 /// One snapshot chunk, besides its transfer. Installing may take longer: then the sender asks again until it is done.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,37 +38,37 @@ const CHUNK_FAILURES_MAX: u32 = 20;
 
 /// Makes links; openraft asks for one per peer and ReadIndex round, so this copies two small values.
 #[derive(Clone)]
-pub(crate) struct Factory(pub Arc<GroupWires>);
+pub(crate) struct Factory(pub Arc<GroupLinks>);
 
 impl RaftNetworkFactory<Types> for Factory {
-    type Network = ReplicaWire;
+    type Network = ReplicaLink;
 
-    async fn new_client(&mut self, target: u64, node: &PeerNode) -> ReplicaWire {
-        ReplicaWire::new(Arc::clone(&self.0), node.member(target))
+    async fn new_client(&mut self, target: u64, node: &PeerNode) -> ReplicaLink {
+        ReplicaLink::new(Arc::clone(&self.0), node.member(target))
     }
 }
 
 /// One group's way to one replica.
-pub(crate) struct ReplicaWire {
-    links: Arc<GroupWires>,
+pub(crate) struct ReplicaLink {
+    links: Arc<GroupLinks>,
     to: Member,
     /// Snapshots go to a replica that has lost its disk and refuses everything else.
     restores: bool,
     /// None also while an append is on its way.
     carried: Option<Carried>,
-    /// There is one while it is ahead of openraft. The lock is never taken: openraft wants a wire that is `Sync`.
+    /// There is one while it is ahead of openraft. The lock is never taken: openraft wants a link that is `Sync`.
     pipeline: Mutex<Option<Pipeline>>,
     overdue: Overdue,
 }
 
-impl ReplicaWire {
+impl ReplicaLink {
     /// The way to a replica that is being refilled.
-    pub(crate) fn restoring(links: Arc<GroupWires>, to: Member) -> ReplicaWire {
-        ReplicaWire { restores: true, ..ReplicaWire::new(links, to) }
+    pub(crate) fn restoring(links: Arc<GroupLinks>, to: Member) -> ReplicaLink {
+        ReplicaLink { restores: true, ..ReplicaLink::new(links, to) }
     }
 
-    fn new(links: Arc<GroupWires>, to: Member) -> ReplicaWire {
-        ReplicaWire {
+    fn new(links: Arc<GroupLinks>, to: Member) -> ReplicaLink {
+        ReplicaLink {
             links,
             to,
             restores: false,
@@ -78,8 +78,8 @@ impl ReplicaWire {
         }
     }
 
-    async fn chunk(&self, chunk: SnapshotChunk) -> Result<PeerAnswer, super::NetError> {
-        // It takes no room: the last one is answered only when the checkpoint is installed.
+    async fn chunk(&self, chunk: SnapshotChunk) -> Result<PeerReplyBody, super::NetError> {
+        // It takes no room: the last one gets its reply only when the checkpoint is installed.
         let share = self.links.windows.bypass(self.to.node, chunk.data.len());
         let patience = CHUNK_TIMEOUT + share.transfer_time;
         let body = if self.restores { PeerBody::Restore(chunk) } else { PeerBody::Snapshot(chunk) };
@@ -97,7 +97,7 @@ impl ReplicaWire {
         self.links.copies.lock().insert(self.to.replica.0, Instant::now());
     }
 
-    /// Sends the file from where the receiver wants it; answers the receiver's vote.
+    /// Sends the file from where the receiver wants it; returns the receiver's vote.
     pub(crate) async fn send_file(
         &self,
         vote: Vote,
@@ -121,17 +121,17 @@ impl ReplicaWire {
             whole |= len > 0 && offset + len == file.len;
             let chunk = SnapshotChunk { vote, meta: meta.clone(), total: file.len, offset, crc, data };
             match self.chunk(chunk).await {
-                Ok(PeerAnswer::SnapshotNext(next)) if next < file.len => {
+                Ok(PeerReplyBody::SnapshotNext(next)) if next < file.len => {
                     if !ask && next <= offset {
                         failures += 1;
                     }
                     (offset, ask, whole) = (next, false, false);
                 }
-                Ok(PeerAnswer::SnapshotDone(vote)) => return Ok(vote),
+                Ok(PeerReplyBody::SnapshotDone(vote)) => return Ok(vote),
                 Ok(_) => return Err(super::NetError("unexpected answer to a snapshot chunk".into())),
                 Err(e) => {
                     if whole {
-                        self.gets_on(); // it answers when the checkpoint is installed, which may take long
+                        self.gets_on(); // it replies when the checkpoint is installed, which may take long
                     }
                     failures += 1;
                     if failures > CHUNK_FAILURES_MAX {
@@ -161,7 +161,7 @@ impl ReplicaWire {
         self.carried = None;
         let (prev, last) = (rpc.prev_log_id, rpc.entries.last().map(|entry| entry.log_id));
         let (vote, leader_commit) = (rpc.vote, rpc.leader_commit);
-        let reply = pipeline.answer(rpc).await?;
+        let reply = pipeline.reply(rpc).await?;
         let stored = match reply {
             AppendReply::Success => last,
             AppendReply::PartialSuccess(stored) if stored > prev => stored,
@@ -171,22 +171,22 @@ impl ReplicaWire {
         if pipeline.is_ahead_of(stored) {
             *self.pipeline.get_mut() = Some(pipeline);
         } else {
-            // openraft takes this commit for told, but the entries have left before it.
+            // openraft considers this commit reported, but the entries have left before it.
             self.keeps_news(&AppendRequest { vote, prev_log_id: stored, entries: Vec::new(), leader_commit });
         }
         Ok(reply)
     }
 }
 
-/// Tells followers of commits when no entries do. Ends when nothing waits any more.
-async fn tell(links: Weak<GroupWires>) {
+/// Notifies followers of commits when no entries do. Ends when nothing waits any more.
+async fn tell(links: Weak<GroupLinks>) {
     loop {
         tokio::time::sleep_until(Instant::now() + notices::WAIT).await;
         let Some(links) = links.upgrade() else { return };
         let Some(due) = links.notices.due() else { return };
         for (to, append) in due {
             let links = Arc::clone(&links);
-            // A task for each: a follower that does not answer must not keep the news from others.
+            // Each gets a task: a follower that does not reply must not delay the notices to the others.
             tokio::spawn(async move {
                 let _ = tokio::time::timeout(NEWS_TIMEOUT, links.append(&to, append)).await; // or a heartbeat will
             });
@@ -194,7 +194,7 @@ async fn tell(links: Weak<GroupWires>) {
     }
 }
 
-impl RaftNetwork<Types> for ReplicaWire {
+impl RaftNetwork<Types> for ReplicaLink {
     async fn append_entries(&mut self, rpc: AppendRequest, _option: RPCOption) -> Rpc<AppendReply> {
         if !self.links.silent() {
             let has_before = self.carried.is_some_and(|carried| carried.ends_before(&rpc));
@@ -215,8 +215,8 @@ impl RaftNetwork<Types> for ReplicaWire {
         let reply = match AppendSpan::of(&rpc) {
             None => self.links.append(&self.to, rpc).await?,
             Some(span) => {
-                if let Some(late) = self.overdue.answer(span).await {
-                    return Ok(late); // `carried` stays empty: the follower has not heard this call's commit index
+                if let Some(late) = self.overdue.reply(span).await {
+                    return Ok(late); // `carried` stays empty: the follower has not received this call's commit index
                 }
                 let (links, to) = (Arc::clone(&self.links), self.to.clone());
                 self.overdue.watch(span, Box::pin(async move { links.append(&to, rpc).await })).await?
@@ -230,7 +230,7 @@ impl RaftNetwork<Types> for ReplicaWire {
 
     async fn vote(&mut self, rpc: VoteRequest, _option: RPCOption) -> Rpc<VoteReply> {
         match self.links.ask(&self.to, PeerBody::Vote(rpc)).await.map_err(|e| unreachable(&e))? {
-            PeerAnswer::Vote(reply) => Ok(reply),
+            PeerReplyBody::Vote(reply) => Ok(reply),
             _ => Err(unreachable(&super::NetError("unexpected answer to a vote".into()))),
         }
     }

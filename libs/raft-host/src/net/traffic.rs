@@ -1,7 +1,7 @@
-//! Which followers have entries under way. A follower that is near gets the next entries when it has answered those
+//! Which followers have entries under way. A follower that is near gets the next entries when it has replied to those
 //! before, and one that is far gets some appends in each round trip (`pipeline.rs`). Commands that gather until a
 //! follower can take more lose no time, and share one entry (`group/propose.rs`). This is about speed only: a wrong
-//! answer here makes an entry or an append more or less.
+//! result here makes an entry or an append more or less.
 
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, future::pending, sync::OnceLock, time::Duration};
@@ -15,7 +15,7 @@ const FAR_TRIP: Duration = Duration::from_millis(3);
 /// A follower is far after so many long round trips in a row. A busy machine has short ones in between.
 const FAR_TRIPS: u32 = 16;
 
-/// The entries that a leader's followers have not answered yet.
+/// The entries that a leader's followers have not replied to yet.
 #[derive(Default)]
 pub(crate) struct Traffic {
     under_way: Mutex<UnderWay>,
@@ -47,7 +47,7 @@ impl Lane {
         self.long_trips >= FAR_TRIPS
     }
 
-    /// When the next append may leave without an answer. Spread over the round trip, none waits for more than its part.
+    /// When the next append may leave without a reply. Spread over the round trip, none waits for more than its part.
     fn turn(&self) -> Option<Instant> {
         let has_room = self.is_far() && self.unanswered < APPENDS_IN_FLIGHT;
         has_room.then(|| self.sent_at + self.trip / APPENDS_IN_FLIGHT as u32)
@@ -90,7 +90,7 @@ impl Traffic {
     }
 
     /// Waits until the follower may get an append beside those under way, and has the commands sent that wait for that.
-    /// Never ends if an answer has to come first.
+    /// Never ends if a reply has to come first.
     pub(super) async fn turn(&self, follower: u64) {
         let turn = self.under_way.lock().to.get(&follower).and_then(Lane::turn);
         let Some(at) = turn else { return pending().await };
@@ -134,8 +134,8 @@ pub(super) struct Carrying<'a> {
 }
 
 impl Carrying<'_> {
-    /// The answer has come. Appends that are given up say nothing about a round trip.
-    pub(super) fn answered(self) {
+    /// Notes that the reply has come. Appends that are given up say nothing about a round trip.
+    pub(super) fn replied(self) {
         if let Some(lane) = self.traffic.under_way.lock().to.get_mut(&self.follower) {
             lane.trip = self.since.elapsed();
             lane.long_trips = if lane.trip < FAR_TRIP { 0 } else { lane.long_trips.saturating_add(1) };
@@ -187,9 +187,9 @@ mod tests {
         let traffic = Traffic::default();
         for _ in 0..FAR_TRIPS {
             assert!(!traffic.is_far(2));
-            let (answered, _given_up) = (traffic.begin(2, 7), traffic.begin(3, 7));
+            let (replied, _given_up) = (traffic.begin(2, 7), traffic.begin(3, 7));
             tokio::time::advance(TRIP).await;
-            answered.answered();
+            replied.replied();
         }
         assert!(!traffic.is_far(3));
         let mut appends = vec![traffic.begin(2, 7)];
@@ -201,7 +201,7 @@ mod tests {
         }
         tokio::time::advance(TRIP).await;
         assert!(!traffic.is_free(2, 7), "an answer has to come first");
-        traffic.begin(2, 7).answered();
+        traffic.begin(2, 7).replied();
         assert!(!traffic.is_far(2), "one short round trip");
     }
 }

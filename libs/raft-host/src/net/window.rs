@@ -1,7 +1,7 @@
 //! Bounds the log bytes in flight to each peer, over all groups of this node (`docs/design/replication.md`).
 //!
 //! All groups share one connection to a peer. Without a bound, the groups that are catching up would queue so much on a
-//! slow link that no heartbeat is answered in time.
+//! slow link that no heartbeat gets its reply in time.
 
 use fusefs_types::NodeId;
 use parking_lot::Mutex;

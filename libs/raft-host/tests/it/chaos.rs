@@ -1,5 +1,5 @@
-//! Seeded faults against a group of three replicas, checked against what clients were told. Meanwhile its leaders hand
-//! over, and in some histories the replicas move between five nodes.
+//! Seeded faults against a group of three replicas, checked against the replies that clients got. Meanwhile its leaders
+//! transfer leadership, and in some histories the replicas move between five nodes.
 //!
 //! Replay one seed: `FUSEFS_SEED=17 cargo test -p fusefs-raft-host --test it chaos -- --nocapture`.
 //! More seeds: `FUSEFS_SEEDS=500`.
@@ -9,7 +9,7 @@ use crate::{
     support::{Journal, TestRng},
 };
 use bytes::Bytes;
-use fusefs_raft_host::{Group, GroupSpec, Host, MemNetSettings, Planted};
+use fusefs_raft_host::{Group, GroupSpec, Host, Injected, MemNetSettings};
 use fusefs_types::{
     NodeId, ReplicaId, Rng,
     cluster::{Member, MemberChange},
@@ -23,8 +23,8 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// Seeds that once found a bug, without hand-overs: 222 a proposal of an earlier leadership that came back inside a
-/// snapshot.
+/// Seeds that once found a bug, without leadership transfers: 222 a proposal of an earlier leadership that came back
+/// inside a snapshot.
 const FOUND_BUGS: [u64; 1] = [222];
 
 /// The nodes that run.
@@ -162,14 +162,14 @@ async fn nemesis(c: &mut Cluster, table: &Table, rng: &TestRng, until: Instant) 
     c.net.set(MemNetSettings::default());
 }
 
-/// Has whatever replica leads hand over, to a certain one or to any.
-async fn hand_overs(table: Table, rng: TestRng, until: Instant) {
+/// Has whatever replica leads transfer leadership, to a certain one or to any.
+async fn transfers(table: Table, rng: TestRng, until: Instant) {
     while Instant::now() < until {
         pause(rng.next_u64() % 300).await;
         let group = drawn(&table, &rng);
         let to = Some(rng.next_u64() % 6).filter(|replica| (1..=3).contains(replica)).map(ReplicaId);
         if let Some(group) = group.filter(|group| group.status().is_leader) {
-            let _ = group.hand_over(to).await;
+            let _ = group.transfer_leader(to).await;
         }
     }
 }
@@ -221,7 +221,7 @@ impl Mover {
         }
     }
 
-    /// Asks who the members are, and gives one order. True: the move is over.
+    /// Queries the members, and sends one command. True: the move is over.
     async fn step(&self, to: usize, new: &Member, old: ReplicaId) -> bool {
         let members = self.places.keys().copied().filter(|replica| *replica != old);
         let after: BTreeSet<ReplicaId> = members.chain([new.replica]).collect();
@@ -251,7 +251,7 @@ impl Mover {
                 MemberChange::AddLearner(new.clone())
             };
             if matches!(&change, MemberChange::Voters(next) if !next.contains(&now.leader)) {
-                let _ = group.hand_over(None).await;
+                let _ = group.transfer_leader(None).await;
             } else {
                 let _ = group.change_members(now.at, change).await;
             }
@@ -262,10 +262,10 @@ impl Mover {
 }
 
 /// One history; returns a hash of everything that clients saw.
-async fn history(seed: u64, planted: Planted, changes: Changes) -> (u64, usize, u64, u64) {
+async fn history(seed: u64, injected: Injected, changes: Changes) -> (u64, usize, u64, u64) {
     let nodes = if changes == Changes::LeadersAndMembers { 5 } else { 3 };
     let mut c = Cluster::empty(nodes, seed);
-    c.planted = planted;
+    c.injected = injected;
     c.checkpoint_bytes = 16 << 10;
     c.net.set(rough());
     for i in 0..nodes {
@@ -285,7 +285,7 @@ async fn history(seed: u64, planted: Planted, changes: Changes) -> (u64, usize, 
         })
         .collect();
     let rng = |salt: u64| TestRng::new(seed ^ salt);
-    let handing = (changes != Changes::None).then(|| tokio::spawn(hand_overs(Arc::clone(&table), rng(0xef01), until)));
+    let handing = (changes != Changes::None).then(|| tokio::spawn(transfers(Arc::clone(&table), rng(0xef01), until)));
     let moving = (changes == Changes::LeadersAndMembers).then(|| {
         let places = (0..3).map(|i| (member(i).replica, i)).collect();
         tokio::spawn(Mover { table: Arc::clone(&table), rng: rng(0x2345), places, last: 10 }.run(until))
@@ -355,7 +355,7 @@ fn judge(histories: Vec<(u64, Changes)>) {
     let (mut acked, mut reads, mut leased) = (0, 0, 0);
     for (seed, changes) in histories {
         simulate(async {
-            let (_, a, r, l) = history(seed, Planted::default(), changes).await;
+            let (_, a, r, l) = history(seed, Injected::default(), changes).await;
             acked += a;
             reads += r;
             leased += l;
@@ -370,34 +370,34 @@ fn a_seed_replays() {
     let mut traces = BTreeSet::new();
     for _ in 0..3 {
         simulate(async {
-            traces.insert(history(4, Planted::default(), Changes::LeadersAndMembers).await);
+            traces.insert(history(4, Injected::default(), Changes::LeadersAndMembers).await);
         });
     }
     assert_eq!(traces.len(), 1, "one seed, several histories");
 }
 
-/// Runs seeds until the checks above notice the planted bug; returns that seed. Without the bug it must pass.
-fn caught(planted: Planted) -> Option<u64> {
-    let run = |seed, planted| {
+/// Runs seeds until the checks above notice the injected bug; returns that seed. Without the bug it must pass.
+fn caught(injected: Injected) -> Option<u64> {
+    let run = |seed, injected| {
         simulate(async move {
-            history(seed, planted, Changes::None).await;
+            history(seed, injected, Changes::None).await;
         });
     };
-    let fails = |seed: &u64| std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(*seed, planted))).is_err();
+    let fails = |seed: &u64| std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(*seed, injected))).is_err();
     let seed = (100..160).find(fails)?;
-    run(seed, Planted::default());
+    run(seed, Injected::default());
     Some(seed)
 }
 
 #[test]
 #[ignore = "full: a long random run"]
-fn planted_bugs_are_caught() {
-    let resume = Planted { resume_leader: true, ..Planted::default() };
-    let early = Planted { ack_before_sync: true, ..Planted::default() };
-    let old = Planted { takes_old_terms: true, ..Planted::default() };
-    for planted in [resume, early, old] {
-        let seed = caught(planted);
-        println!("{planted:?} caught by seed {seed:?}");
-        assert!(seed.is_some(), "{planted:?} was not noticed");
+fn injected_bugs_are_caught() {
+    let resume = Injected { resume_leader: true, ..Injected::default() };
+    let early = Injected { ack_before_sync: true, ..Injected::default() };
+    let old = Injected { takes_old_terms: true, ..Injected::default() };
+    for injected in [resume, early, old] {
+        let seed = caught(injected);
+        println!("{injected:?} caught by seed {seed:?}");
+        assert!(seed.is_some(), "{injected:?} was not noticed");
     }
 }

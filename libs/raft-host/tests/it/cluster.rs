@@ -1,10 +1,10 @@
-//! Simulated nodes that can crash, restart and be cut off, and a group whose members change.
+//! Simulated nodes that can crash, restart and be partitioned, and a group whose members change.
 
 use crate::support::{Journal, TestClock, TestRng};
 use bytes::Bytes;
 use fusefs_raft_host::{
-    ChangeError, Disk, Group, GroupSpec, Host, HostComponents, HostSettings, MemNet, MemNetSettings, PeerHandler,
-    Planted, ProposeError, SimDisk,
+    ChangeError, Disk, Group, GroupSpec, Host, HostComponents, HostSettings, Injected, MemNet, MemNetSettings,
+    PeerHandler, ProposeError, SimDisk,
 };
 use fusefs_types::{
     ClusterId, NodeId, PartitionId, ReplicaId,
@@ -29,7 +29,7 @@ pub struct Cluster {
     pub replay: Duration,
     pub index_entries: usize,
     pub move_bytes_per_s: u64,
-    pub planted: Planted,
+    pub injected: Injected,
     starts: u64,
 }
 
@@ -80,7 +80,7 @@ impl Cluster {
             replay: Duration::MAX,
             index_entries: 1 << 20,
             move_bytes_per_s: 0,
-            planted: Planted::default(),
+            injected: Injected::default(),
             starts: 0,
         }
     }
@@ -94,7 +94,7 @@ impl Cluster {
         settings.replay = self.replay;
         settings.index_entries = self.index_entries;
         settings.move_bytes_per_s = self.move_bytes_per_s;
-        settings.planted = self.planted.into();
+        settings.injected = self.injected.into();
         settings.timers.propose = std::time::Duration::from_secs(1);
         let components = HostComponents {
             disk: Arc::new(node.disk.clone()) as Arc<dyn Disk>,
@@ -145,8 +145,8 @@ impl Cluster {
         }
     }
 
-    /// Has the members changed as the masters do: asks who they are, orders, and asks again. A leader that is to go
-    /// hands over first.
+    /// Changes the members as the masters do: queries them, sends a command, and queries again. A leader that is to go
+    /// transfers leadership first.
     pub async fn change(&self, change: MemberChange) {
         let set = |replicas: &[ReplicaId]| replicas.iter().copied().collect::<BTreeSet<_>>();
         let until = Instant::now() + Duration::from_secs(300);
@@ -164,12 +164,12 @@ impl Cluster {
             let next = now.voters.last().filter(|_| now.voters.len() > 1).cloned();
             let order = next.map_or_else(|| change.clone(), MemberChange::Voters);
             let goes = matches!(&order, MemberChange::Voters(next) if !next.contains(&now.leader));
-            let answer = if goes {
-                self.group(leader).hand_over(None).await.map_err(ChangeError::from)
+            let reply = if goes {
+                self.group(leader).transfer_leader(None).await.map_err(ChangeError::from)
             } else {
                 self.group(leader).change_members(now.at, order).await
             };
-            assert!(Instant::now() < until, "{change:?}, seed {}: {answer:?} {now:?}", self.seed);
+            assert!(Instant::now() < until, "{change:?}, seed {}: {reply:?} {now:?}", self.seed);
             pause(50).await;
         }
     }

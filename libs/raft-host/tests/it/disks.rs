@@ -78,28 +78,28 @@ fn one_slow_or_hung_disk_delays_nobody() {
             simulate(async move {
                 let mut c = loaded(seed, 3).await;
                 let l = c.leader(3000).await;
-                let sick = if leads { l } else { (l + 1) % 3 };
-                c.nodes[sick].disk.fault(fault);
+                let degraded = if leads { l } else { (l + 1) % 3 };
+                c.nodes[degraded].disk.fault(fault);
                 let begun = Instant::now();
                 for n in 0..20 {
                     c.write(&format!("sick {n}")).await;
                 }
                 let took = begun.elapsed();
                 assert!(took < Duration::from_millis(200), "{fault:?}, leader {leads}: 20 commands took {took:?}");
-                // No other replica misses what the sick disk never got.
-                c.crash(sick);
+                // No other replica misses what the degraded disk never got.
+                c.crash(degraded);
                 c.write("after").await;
-                c.nodes[sick].disk.heal();
-                c.start(sick).await;
+                c.nodes[degraded].disk.heal();
+                c.start(degraded).await;
                 agree(&c, "after the crash").await;
-                let texts = c.texts(sick);
+                let texts = c.texts(degraded);
                 assert!((0..20).all(|n| texts.contains(&format!("sick {n}"))), "lost with the leader's disk");
             });
         }
     }
 }
 
-/// openraft ignores the order for a checkpoint while it writes another one.
+/// openraft ignores the request for a checkpoint while it writes another one.
 #[test]
 fn a_checkpoint_that_is_ordered_while_an_older_one_is_written_follows_it() {
     simulate(async {
@@ -133,8 +133,8 @@ fn with_one_disk_hung_and_one_node_down_nobody_is_told_ok() {
         let l = c.leader(3000).await;
         c.crash((l + 1) % 3);
         c.nodes[l].disk.fault(HUNG);
-        let answer = c.group(l).propose(Bytes::from_static(b"x")).await;
-        assert!(answer.is_err(), "the only durable copy is the follower's: {answer:?}");
+        let reply = c.group(l).propose(Bytes::from_static(b"x")).await;
+        assert!(reply.is_err(), "the only durable copy is the follower's: {reply:?}");
     });
 }
 

@@ -71,7 +71,7 @@ fn a_command_is_one_message_to_each_follower() {
     });
 }
 
-/// They lose no time by that: a follower that is near gets nothing before it has answered.
+/// They lose no time by that: a follower that is near gets nothing before it has replied.
 #[test]
 fn commands_that_no_follower_can_take_yet_share_an_entry() {
     simulate(async {
@@ -143,7 +143,7 @@ fn a_lagging_follower_gets_a_snapshot_and_survives_a_restart() {
         }
         c.group(l).checkpoint().await.unwrap();
         pause(3000).await;
-        // Lossy on the way back: chunks are asked again from where they broke.
+        // The way back is lossy: chunks are requested again from where they broke.
         c.net.set(fusefs_raft_host::MemNetSettings { loss_ppm: 50_000, ..Default::default() });
         c.net.heal();
         for _ in 0..200 {
@@ -238,8 +238,8 @@ fn a_machine_that_stops_stops_its_replica() {
     simulate(async {
         let c = Cluster::new(1, 9).await;
         c.leader(2000).await;
-        let answer = c.group(0).propose(Bytes::from_static(b"stop")).await;
-        assert!(matches!(answer, Err(ProposeError::Stopped(_) | ProposeError::Unavailable)), "{answer:?}");
+        let reply = c.group(0).propose(Bytes::from_static(b"stop")).await;
+        assert!(matches!(reply, Err(ProposeError::Stopped(_) | ProposeError::Unavailable)), "{reply:?}");
         pause(100).await;
         assert_eq!(c.group(0).status().stopped.as_deref(), Some("asked to"));
         assert!(matches!(c.group(0).propose(Bytes::new()).await, Err(ProposeError::Stopped(_))));
@@ -311,8 +311,8 @@ fn a_group_that_is_read_keeps_its_lease_without_writes() {
             assert!(group.read_leased(|_| ()).is_some(), "read {n} found no lease");
             pause(7).await;
         }
-        // No client reads any more, so the leader lets the lease end, and then the group sleeps: 30 heartbeats a second
-        // between the nodes remain.
+        // No client reads any more, so the leader lets the lease end, and then the group hibernates: 30 heartbeats a
+        // second between the nodes remain.
         pause(6_000).await;
         let quiet = c.net.delivered();
         pause(20_000).await;

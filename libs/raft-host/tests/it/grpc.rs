@@ -5,7 +5,7 @@ use crate::{
     support::{Journal, TestClock, TestRng},
 };
 use bytes::Bytes;
-use fusefs_listener::{CallServices, Door, admit_peer, connections};
+use fusefs_listener::{Admission, CallServices, admit_peer, connections};
 use fusefs_raft_host::{
     Disk, Group, GroupSpec, GrpcNet, GrpcServer, GrpcSettings, Host, HostComponents, HostError, HostSettings,
     PeerHandler, PeerService, RealDisk, SimDisk, TOKEN_FAULT,
@@ -15,7 +15,7 @@ use fusefs_types::{
     auth::{self, ClusterToken, ClusterTokens},
     cluster::Member,
 };
-use fusefs_wire::{Wires, calls::CallCounts};
+use fusefs_wire::{Networking, framed::CallCounts};
 use std::{path::Path, sync::Arc, time::Duration};
 use tokio::{net::TcpListener, task::JoinHandle, time::Instant};
 use tokio_stream::wrappers::TcpListenerStream;
@@ -41,7 +41,7 @@ async fn open_at(dir: &Path, i: usize, address: String) -> Result<Arc<Host<Journ
 async fn open_on(disk: Arc<dyn Disk>, i: usize, address: String) -> Result<Arc<Host<Journal>>, HostError> {
     let node = NodeId(i as u128 + 1);
     let tokens = ClusterTokens::from(Some(ClusterToken::new(TOKEN).unwrap()));
-    let net = GrpcNet::new(GrpcSettings { cluster: CLUSTER, node, address, tokens, wires: Default::default() });
+    let net = GrpcNet::new(GrpcSettings { cluster: CLUSTER, node, address, tokens, networking: Default::default() });
     let mut settings = HostSettings::new(CLUSTER, node);
     settings.segment_bytes = 4 << 20;
     let components =
@@ -60,8 +60,8 @@ fn serve_without_http(host: Arc<Host<Journal>>, listener: &TcpListener) -> Runni
     assert!(services.peers.set(Box::new(PeerService::new(CLUSTER, host.clone()))).is_ok());
     let routes = Routes::new(GrpcServer::service(CLUSTER, host.clone()));
     let tokens = ClusterTokens::from(Some(ClusterToken::new(TOKEN).unwrap()));
-    let incoming = connections(listener, Wires::default()).unwrap();
-    let serving = Door::new(tokens).serve(incoming, routes, services, std::future::pending());
+    let incoming = connections(listener, Networking::default()).unwrap();
+    let serving = Admission::new(tokens).serve(incoming, routes, services, std::future::pending());
     Running { host, server: tokio::spawn(async move { drop(serving.await) }) }
 }
 

@@ -1,10 +1,10 @@
 //! Integration tests of the raft host.
 
+mod bootstrap;
 mod chaos;
 mod checkpoints;
 mod cluster;
 mod disks;
-mod found;
 mod groups;
 mod grpc;
 mod load;

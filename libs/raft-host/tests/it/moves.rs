@@ -5,7 +5,7 @@ use crate::{
     support::Journal,
 };
 use bytes::Bytes;
-use fusefs_raft_host::{ChangeError, Host, MemNetSettings, Planted, SimFault, Unfit};
+use fusefs_raft_host::{ChangeError, Host, Injected, MemNetSettings, SimFault, Unfit};
 use fusefs_types::{NodeId, ReplicaId, cluster::MemberChange};
 use std::{
     collections::BTreeSet,
@@ -19,9 +19,9 @@ use std::{
 use tokio::{task::JoinHandle, time::Instant};
 
 /// `n` nodes; the first `voters` of them have the group. Replica `i + 1` is on node `i`.
-async fn nodes(n: usize, voters: usize, seed: u64, planted: Planted) -> Cluster {
+async fn nodes(n: usize, voters: usize, seed: u64, injected: Injected) -> Cluster {
     let mut c = Cluster::empty(n, seed);
-    c.planted = planted;
+    c.injected = injected;
     c.checkpoint_bytes = 32 << 10;
     for i in 0..n {
         c.start(i).await;
@@ -76,7 +76,7 @@ fn writer(c: &Cluster, bytes: usize) -> Writer {
         let (mut acked, mut n) = (Vec::new(), 0);
         while !end.load(Ordering::Relaxed) {
             for group in hosts.iter().filter_map(|host| host.group(GROUP)) {
-                // Each try is a command of its own: one without an answer may have been executed.
+                // Each try is a command of its own: one without a reply may have been executed.
                 n += 1;
                 let text = format!("{n} {}", "w".repeat(bytes));
                 if group.propose(Bytes::from(text.clone())).await.is_ok() {
@@ -135,7 +135,7 @@ async fn judge(c: &Cluster, voters: &[u64], acked: &[String]) {
 fn a_dead_replica_is_replaced_under_writes() {
     for seed in 0..12 {
         simulate(async move {
-            let mut c = nodes(4, 3, seed, Planted::default()).await;
+            let mut c = nodes(4, 3, seed, Injected::default()).await;
             let clients = writer(&c, 300);
             pause(1000).await;
             let leader = c.leader(0).await;
@@ -161,7 +161,7 @@ fn a_dead_replica_is_replaced_under_writes() {
 fn a_living_leader_is_replaced_and_never_leads_again() {
     for seed in 0..12 {
         simulate(async move {
-            let mut c = nodes(4, 3, seed, Planted::default()).await;
+            let mut c = nodes(4, 3, seed, Injected::default()).await;
             let clients = writer(&c, 300);
             pause(500).await;
             let old = c.leader(0).await;
@@ -190,7 +190,7 @@ fn a_living_leader_is_replaced_and_never_leads_again() {
 fn the_only_replica_moves() {
     for seed in 0..8 {
         simulate(async move {
-            let mut c = nodes(2, 1, seed, Planted::default()).await;
+            let mut c = nodes(2, 1, seed, Injected::default()).await;
             let clients = writer(&c, 300);
             pause(500).await;
             c.replace(1, 11, &[1, 11]).await;
@@ -200,7 +200,7 @@ fn the_only_replica_moves() {
             assert!(acked.len() > 50, "seed {seed}: {} commands", acked.len());
             c.crash(0);
             judge(&c, &[11], &acked).await;
-            // Alone, and started again: it founds nothing, and has everything.
+            // Alone, and started again, it bootstraps nothing and has everything.
             c.crash(1);
             c.start(1).await;
             c.leader(3000).await;
@@ -210,19 +210,19 @@ fn the_only_replica_moves() {
 }
 
 /// The leader stopped between the two halves of a change, and the replica that is to go was elected. Nothing is decided
-/// without its vote, and it hands over all the same.
+/// without its vote, and it transfers leadership all the same.
 #[test]
-fn a_leader_that_is_to_go_hands_over_in_the_middle_of_a_change() {
+fn a_leader_that_is_to_go_transfers_leadership_in_the_middle_of_a_change() {
     for seed in 0..6 {
         simulate(async move {
-            let mut c = nodes(3, 2, seed, Planted::default()).await;
+            let mut c = nodes(3, 2, seed, Injected::default()).await;
             let target = c.join(2, 11).await;
             c.change(MemberChange::AddLearner(target)).await;
             let until = Instant::now() + Duration::from_secs(60);
             let at = loop {
                 let (leader, now) = c.membership().await;
                 if leader == 0 {
-                    let _ = c.group(0).hand_over(Some(ReplicaId(2))).await;
+                    let _ = c.group(0).transfer_leader(Some(ReplicaId(2))).await;
                 } else if now.learners.iter().all(|learner| learner.behind == 0) {
                     break now.at;
                 }
@@ -406,7 +406,7 @@ fn a_former_peer_does_not_count_as_dead() {
         c.net.set(MemNetSettings { delay_min: way, delay_max: way, ..Default::default() });
         pause(1000).await;
         c.host(0).destroy_group(GROUP, ReplicaId(1)).await.unwrap();
-        // Answers to the last heartbeats arrive after it has gone.
+        // Replies to the last heartbeats arrive after it has gone.
         pause(1000).await;
         let former = c.nodes[1].id;
         c.crash(1);
@@ -416,8 +416,8 @@ fn a_former_peer_does_not_count_as_dead() {
 }
 
 /// A short log is there from its first entry on, and the new replica gets a checkpoint all the same.
-async fn whole_log(seed: u64, planted: Planted) {
-    let c = nodes(4, 3, seed, planted).await;
+async fn whole_log(seed: u64, injected: Injected) {
+    let c = nodes(4, 3, seed, injected).await;
     for n in 0..20 {
         c.write(&format!("{n}")).await;
     }
@@ -431,22 +431,22 @@ async fn whole_log(seed: u64, planted: Planted) {
 #[test]
 fn a_replica_joins_with_a_checkpoint_however_short_the_log() {
     for seed in 0..6 {
-        simulate(whole_log(seed, Planted::default()));
+        simulate(whole_log(seed, Injected::default()));
     }
 }
 
 /// An order of a master that leads no more, or that was long on its way.
-async fn late_order(seed: u64, planted: Planted) {
-    let c = nodes(4, 3, seed, planted).await;
+async fn late_order(seed: u64, injected: Injected) {
+    let c = nodes(4, 3, seed, injected).await;
     let (leader, old) = c.membership().await;
     let target = c.join(3, 11).await;
     c.change(MemberChange::AddLearner(target.clone())).await;
     // The move is abandoned: the same voters, at another place in the log.
     c.change(MemberChange::Settle).await;
     for order in [MemberChange::AddLearner(target), MemberChange::Voters(vec![ReplicaId(1)]), MemberChange::Settle] {
-        let answer = c.group(leader).change_members(old.at, order.clone()).await;
-        let refused = matches!(answer, Err(ChangeError::Changed | ChangeError::Group(_)));
-        assert!(refused, "seed {seed}: {order:?}: {answer:?}");
+        let reply = c.group(leader).change_members(old.at, order.clone()).await;
+        let refused = matches!(reply, Err(ChangeError::Changed | ChangeError::Group(_)));
+        assert!(refused, "seed {seed}: {order:?}: {reply:?}");
     }
     judge(&c, &[1, 2, 3], &[]).await;
 }
@@ -455,15 +455,15 @@ async fn late_order(seed: u64, planted: Planted) {
 #[test]
 fn an_order_for_members_that_have_changed_is_refused() {
     for seed in 0..6 {
-        simulate(late_order(seed, Planted::default()));
+        simulate(late_order(seed, Injected::default()));
     }
 }
 
-/// A replica that has nothing of the log gets no vote, and neither do several that do not answer.
+/// A replica that has nothing of the log gets no vote, and neither do several that do not respond.
 #[test]
 fn voters_that_would_stop_the_group_are_refused() {
     simulate(async {
-        let mut c = nodes(4, 3, 1, Planted::default()).await;
+        let mut c = nodes(4, 3, 1, Injected::default()).await;
         let target = c.join(3, 11).await;
         c.change(MemberChange::AddLearner(target)).await;
         c.crash(3);
@@ -473,13 +473,13 @@ fn voters_that_would_stop_the_group_are_refused() {
             c.group(leader).change_members(now.at, MemberChange::Voters(voters)).await
         };
         for voters in [&[1, 2, 11][..], &[1, 2, 12], &[]] {
-            let answer = order(voters).await;
-            assert!(matches!(answer, Err(ChangeError::NotYet(_))), "{voters:?}: {answer:?}");
+            let reply = order(voters).await;
+            assert!(matches!(reply, Err(ChangeError::NotYet(_))), "{voters:?}: {reply:?}");
         }
         let leads = c.leader(0).await as u64 + 1;
         let others: Vec<u64> = (1..=3).filter(|id| *id != leads).collect();
-        let answer = order(&others[..]).await;
-        assert!(matches!(&answer, Err(ChangeError::NotYet(why)) if why.contains("transfer leadership")), "{answer:?}");
+        let reply = order(&others[..]).await;
+        assert!(matches!(&reply, Err(ChangeError::NotYet(why)) if why.contains("transfer leadership")), "{reply:?}");
         let follower = (c.leader(0).await + 1) % 3;
         assert!(matches!(c.group(follower).membership().await, Err(e) if e.to_string().contains("leader")));
         c.change(MemberChange::Settle).await;
@@ -488,8 +488,8 @@ fn voters_that_would_stop_the_group_are_refused() {
 }
 
 /// The one voter that remains has no other disk to rely on, whatever the group was created with.
-async fn lone_voter(seed: u64, planted: Planted) {
-    let mut c = nodes(3, 3, seed, planted).await;
+async fn lone_voter(seed: u64, injected: Injected) {
+    let mut c = nodes(3, 3, seed, injected).await;
     let left = c.leader(0).await;
     c.change(MemberChange::Voters(vec![ReplicaId(left as u64 + 1)])).await;
     let mut acked = Vec::new();
@@ -516,13 +516,13 @@ async fn lone_voter(seed: u64, planted: Planted) {
 #[test]
 fn a_group_that_shrank_to_one_voter_loses_nothing_with_its_power() {
     for seed in 0..10 {
-        simulate(lone_voter(seed, Planted::default()));
+        simulate(lone_voter(seed, Injected::default()));
     }
 }
 
-/// A leader that is cut off from the voters, and not from a replica without a vote, reads nothing old.
-async fn cut_with_learner(seed: u64, planted: Planted) {
-    let c = nodes(4, 3, seed, planted).await;
+/// A leader that is partitioned from the voters, and not from a replica without a vote, reads nothing stale.
+async fn cut_with_learner(seed: u64, injected: Injected) {
+    let c = nodes(4, 3, seed, injected).await;
     let target = c.join(3, 11).await;
     c.change(MemberChange::AddLearner(target)).await;
     pause(2000).await;
@@ -553,24 +553,24 @@ async fn cut_with_learner(seed: u64, planted: Planted) {
 #[test]
 fn a_replica_without_a_vote_lends_no_lease() {
     for seed in 0..10 {
-        simulate(cut_with_learner(seed, Planted::default()));
+        simulate(cut_with_learner(seed, Injected::default()));
     }
 }
 
-/// Runs seeds until the scenario notices the planted bug. Without the bug the same seed must pass: a scenario that
+/// Runs seeds until the scenario notices the injected bug. Without the bug the same seed must pass: a scenario that
 /// fails for another reason notices nothing.
-fn caught<F: Future<Output = ()>>(what: &str, planted: Planted, scenario: impl Fn(u64, Planted) -> F) {
-    let run = |seed, planted| simulate(scenario(seed, planted));
-    let seed = (0..30).find(|seed| std::panic::catch_unwind(AssertUnwindSafe(|| run(*seed, planted))).is_err());
+fn caught<F: Future<Output = ()>>(what: &str, injected: Injected, scenario: impl Fn(u64, Injected) -> F) {
+    let run = |seed, injected| simulate(scenario(seed, injected));
+    let seed = (0..30).find(|seed| std::panic::catch_unwind(AssertUnwindSafe(|| run(*seed, injected))).is_err());
     println!("{what}: caught by seed {seed:?}");
-    run(seed.unwrap_or_else(|| panic!("{what}: not noticed")), Planted::default());
+    run(seed.unwrap_or_else(|| panic!("{what}: not noticed")), Injected::default());
 }
 
 #[test]
-fn planted_bugs_of_moves_are_caught() {
-    let none = Planted::default();
-    caught("a joiner founds", Planted { joiner_founds: true, ..none }, whole_log);
-    caught("late orders", Planted { late_orders: true, ..none }, late_order);
-    caught("first voters", Planted { first_voters: true, ..none }, lone_voter);
-    caught("learners vote", Planted { learner_votes: true, ..none }, cut_with_learner);
+fn injected_bugs_of_moves_are_caught() {
+    let none = Injected::default();
+    caught("a joiner founds", Injected { joiner_bootstraps: true, ..none }, whole_log);
+    caught("late orders", Injected { late_commands: true, ..none }, late_order);
+    caught("first voters", Injected { first_voters: true, ..none }, lone_voter);
+    caught("learners vote", Injected { learner_votes: true, ..none }, cut_with_learner);
 }

@@ -15,7 +15,7 @@ fn far(least: u64, most: u64) -> MemNetSettings {
     MemNetSettings { delay_min, delay_max, ..MemNetSettings::default() }
 }
 
-/// Proposes the numbers below `count` at this pace. Each task tells how long its command took if it was acknowledged.
+/// Proposes the numbers below `count` at this pace. Each task returns how long its command took if it was acknowledged.
 async fn propose(group: &Group<Journal>, count: u64, every_ms: u64) -> Vec<JoinHandle<Option<Duration>>> {
     let mut commands = Vec::new();
     for n in 0..count {

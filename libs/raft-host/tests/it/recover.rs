@@ -42,7 +42,7 @@ async fn order(c: &Cluster, left: usize, end: LogEnd) -> Result<(), HostError> {
     c.host(left).recover_group(GROUP, ReplicaId(left as u64 + 1), NEW, end).await.map(drop)
 }
 
-/// Repeats the order as the masters do.
+/// Repeats the command as the masters do.
 async fn recover(c: &Cluster, left: usize) {
     let until = Instant::now() + Duration::from_secs(30);
     while let Err(e) = order(c, left, c.group(left).log_end()).await {
@@ -155,7 +155,7 @@ fn a_group_that_goes_on_is_not_torn_apart() {
         c.write("first").await;
         let end = c.group(0).log_end();
         assert!(matches!(order(&c, 0, end).await, Err(HostError::Invalid(why)) if why.contains("has a leader")));
-        // An order that comes late: the group went on after it was made.
+        // This command comes late: the group went on after it was made.
         c.write("second").await;
         has(&c, 0, 2).await;
         c.crash(1);

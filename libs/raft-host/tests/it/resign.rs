@@ -11,7 +11,7 @@ fn term(c: &Cluster) -> u64 {
 
 /// Checks: PROTOCOL 24.
 #[test]
-fn a_leader_that_should_not_lead_hands_over_within_a_second() {
+fn a_leader_that_should_not_lead_transfers_leadership_within_a_second() {
     for seed in 0..20 {
         simulate(async move {
             let c = Cluster::new(3, seed).await;
@@ -106,14 +106,14 @@ fn a_lost_successor_costs_no_more_than_the_silence() {
 /// A firewall in front of the leader's port: its own connections work, so it would lead on.
 /// Checks: PROTOCOL 24; SEMANTICS network-failures.
 #[test]
-fn a_leader_that_nobody_reaches_hands_over_and_takes_nothing_back() {
+fn a_leader_that_nobody_reaches_transfers_leadership_and_takes_nothing_back() {
     for seed in 0..20 {
         simulate(async move {
             let c = Cluster::new(3, seed).await;
             let l = c.leader(3000).await;
             c.write("before").await;
             let before = term(&c);
-            c.net.deafen(c.nodes[l].id);
+            c.net.block_inbound(c.nodes[l].id);
             pause(2500).await;
             let others = [(l + 1) % 3, (l + 2) % 3];
             let next = others.into_iter().find(|i| c.group(*i).status().ready);

@@ -1,11 +1,11 @@
-//! Leaders that hand over.
+//! Leadership transfers.
 
 use crate::{
     cluster::{Cluster, GROUP, member, pause, simulate},
     support::Journal,
 };
 use bytes::Bytes;
-use fusefs_raft_host::{Group, GroupSpec, MemNetSettings, Planted, ProposeError, Unfit};
+use fusefs_raft_host::{Group, GroupSpec, Injected, MemNetSettings, ProposeError, Unfit};
 use fusefs_types::{PartitionId, ReplicaId};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
@@ -18,7 +18,7 @@ fn ready(c: &Cluster) -> Option<usize> {
     c.up().into_iter().find(|i| c.group(*i).status().ready)
 }
 
-/// Whether a leader answers reads by itself; the first one may find that openraft's heartbeats are too rare for that.
+/// Whether a leader serves reads by itself; the first one may find that openraft's heartbeats are too rare for that.
 async fn has_lease(c: &Cluster, i: usize) -> bool {
     for _ in 0..20 {
         if c.group(i).read_leased(|_| ()).is_some() {
@@ -29,10 +29,10 @@ async fn has_lease(c: &Cluster, i: usize) -> bool {
     false
 }
 
-/// Hands over, and returns the next leader and for how many milliseconds no replica was ready to lead.
-async fn hand_over(c: &Cluster, from: usize, to: Option<ReplicaId>) -> (usize, u64) {
+/// Transfers leadership, and returns the next leader and for how many milliseconds no replica was ready to lead.
+async fn transfer_leader(c: &Cluster, from: usize, to: Option<ReplicaId>) -> (usize, u64) {
     let old = c.group(from);
-    let mut task = tokio::spawn(async move { old.hand_over(to).await });
+    let mut task = tokio::spawn(async move { old.transfer_leader(to).await });
     let until = Instant::now() + Duration::from_secs(10);
     let mut without = 0;
     loop {
@@ -51,20 +51,20 @@ async fn hand_over(c: &Cluster, from: usize, to: Option<ReplicaId>) -> (usize, u
 
 /// Checks: PROTOCOL 24; SEMANTICS server-failures.
 #[test]
-fn a_leader_that_hands_over_is_missed_for_some_round_trips() {
+fn a_leader_that_transfers_leadership_is_missed_for_some_round_trips() {
     for (seed, voters) in (0..20).flat_map(|seed| [(seed, 2), (seed, 3)]) {
         simulate(async move {
             let c = Cluster::new(voters, seed).await;
             let l = c.leader(3000).await;
             assert_eq!(c.write("before").await, 1);
-            let (next, without) = hand_over(&c, l, None).await;
+            let (next, without) = transfer_leader(&c, l, None).await;
             assert_ne!(next, l, "seed {seed}");
             // The disks of odd seeds take 8 ms for a sync, and several follow each other.
             let limit = if seed % 2 == 0 { 30 } else { 100 };
             assert!(without < limit, "seed {seed}, {voters} voters: no leader for {without} ms");
             assert_eq!(c.write("after").await, 2, "seed {seed}");
             // And back, to a chosen one. It has just been elected: it waits until it may vote.
-            let (back, without) = hand_over(&c, next, replica(l)).await;
+            let (back, without) = transfer_leader(&c, next, replica(l)).await;
             assert!(back == l && without < limit, "seed {seed}, {voters} voters: {back} after {without} ms");
             assert_eq!(c.write("the end").await, 3, "seed {seed}");
             pause(5000).await;
@@ -83,28 +83,9 @@ fn five_voters_are_handed_over_by_silence() {
             let c = Cluster::new(5, seed).await;
             let l = c.leader(5000).await;
             c.write("before").await;
-            let (next, without) = hand_over(&c, l, None).await;
+            let (next, without) = transfer_leader(&c, l, None).await;
             assert!(next != l && without < 2000, "seed {seed}: {next} after {without} ms");
             assert_eq!(c.write("after").await, 2, "seed {seed}");
-        });
-    }
-}
-
-/// After the refusal the leader has no lease. It does not stay like that.
-/// Checks: PROTOCOL 24.
-#[test]
-fn voters_of_the_earlier_version_are_handed_over_by_silence() {
-    for (seed, voters) in (0..10).flat_map(|seed| [(seed, 2), (seed, 3)]) {
-        simulate(async move {
-            let c = Cluster::new(voters, seed).await;
-            c.nodes.iter().for_each(|node| c.net.outdate(node.id));
-            let l = c.leader(3000).await;
-            c.write("before").await;
-            let (next, without) = hand_over(&c, l, None).await;
-            assert!(next != l && without < 2000, "seed {seed}, {voters} voters: {next} after {without} ms");
-            assert_eq!(c.write("after").await, 2, "seed {seed}");
-            pause(1000).await;
-            assert!(has_lease(&c, next).await, "seed {seed}: the new leader has no lease");
         });
     }
 }
@@ -115,25 +96,30 @@ fn a_leader_without_a_successor_leads_on() {
         let c = Cluster::new(3, 1).await;
         let l = c.leader(3000).await;
         (0..3).filter(|i| *i != l).for_each(|i| c.host(i).unfit(Unfit::Asked, true));
-        assert_eq!(c.group(l).hand_over(None).await, Err(ProposeError::Unavailable));
-        assert_eq!(c.group(l).hand_over(Some(ReplicaId(99))).await, Err(ProposeError::Unavailable), "no such voter");
+        assert_eq!(c.group(l).transfer_leader(None).await, Err(ProposeError::Unavailable));
+        assert_eq!(
+            c.group(l).transfer_leader(Some(ReplicaId(99))).await,
+            Err(ProposeError::Unavailable),
+            "no such voter"
+        );
         assert_eq!(c.write("x").await, 1);
         assert!(has_lease(&c, l).await, "the lease was given up for nothing");
         assert_eq!(ready(&c), Some(l));
         // To whom leads already, and from whom does not lead.
-        assert_eq!(c.group(l).hand_over(replica(l)).await, Ok(()));
-        assert_eq!(c.group((l + 1) % 3).hand_over(None).await, Ok(()));
+        assert_eq!(c.group(l).transfer_leader(replica(l)).await, Ok(()));
+        assert_eq!(c.group((l + 1) % 3).transfer_leader(None).await, Ok(()));
         assert_eq!(ready(&c), Some(l));
     });
     simulate(async {
         let c = Cluster::new(1, 1).await;
         let l = c.leader(3000).await;
-        assert_eq!(c.group(l).hand_over(None).await, Err(ProposeError::Unavailable), "a single voter");
+        assert_eq!(c.group(l).transfer_leader(None).await, Err(ProposeError::Unavailable), "a single voter");
         assert_eq!(c.write("x").await, 1);
     });
 }
 
-/// Writes one command through whatever replica takes it. A hand-over without faults leaves no outcome unknown.
+/// Writes one command through whatever replica takes it. A leadership transfer without faults leaves no outcome
+/// unknown.
 async fn write_once(groups: Vec<Group<Journal>>, text: String) {
     for turn in 0.. {
         match groups[turn % groups.len()].propose(Bytes::from(text.clone())).await {
@@ -147,7 +133,7 @@ async fn write_once(groups: Vec<Group<Journal>>, text: String) {
 
 /// Checks: SEMANTICS server-failures.
 #[test]
-fn commands_that_meet_a_hand_over_are_executed_exactly_once() {
+fn commands_that_meet_a_transfer_are_executed_exactly_once() {
     for seed in 0..10 {
         simulate(async move {
             let c = Cluster::new(3, seed).await;
@@ -164,7 +150,7 @@ fn commands_that_meet_a_hand_over_are_executed_exactly_once() {
                 })
                 .collect();
             for _ in 0..3 {
-                l = hand_over(&c, l, None).await.0;
+                l = transfer_leader(&c, l, None).await.0;
             }
             for writer in writers {
                 writer.await.unwrap();
@@ -178,7 +164,7 @@ fn commands_that_meet_a_hand_over_are_executed_exactly_once() {
     }
 }
 
-/// The successor dies at any moment of the hand-over.
+/// The successor dies at any moment of the leadership transfer.
 #[test]
 fn a_successor_that_dies_costs_an_election() {
     for after in 0..30 {
@@ -189,7 +175,7 @@ fn a_successor_that_dies_costs_an_election() {
             c.write("before").await;
             pause(1000).await;
             let old = c.group(l);
-            let task = tokio::spawn(async move { old.hand_over(replica(next)).await });
+            let task = tokio::spawn(async move { old.transfer_leader(replica(next)).await });
             pause(after).await;
             c.crash(next);
             c.leader(5000).await;
@@ -204,12 +190,13 @@ fn a_successor_that_dies_costs_an_election() {
     }
 }
 
-/// The third voter has not heard the old leader for long, so it elects the successor at once. At some moment the wire
-/// from the successor to the old leader breaks: that one does not learn that it was replaced, and the successor had
-/// promised to elect no other replica. True: the old leader answered a read without a command that was acknowledged.
-async fn reads_old_state(seed: u64, broken_after: u64, planted: Planted) -> bool {
+/// The third voter has received nothing from the old leader for long, so it elects the successor at once. At some
+/// moment the link from the successor to the old leader breaks: that one does not learn that it was replaced, and the
+/// successor had promised to elect no other replica. True: the old leader served a read without a command that was
+/// acknowledged.
+async fn reads_old_state(seed: u64, broken_after: u64, injected: Injected) -> bool {
     let mut c = Cluster::empty(3, seed);
-    c.planted = planted;
+    c.injected = injected;
     let way = Duration::from_millis(3);
     c.net.set(MemNetSettings { delay_min: way, delay_max: way, ..Default::default() });
     for i in 0..3 {
@@ -230,7 +217,7 @@ async fn reads_old_state(seed: u64, broken_after: u64, planted: Planted) -> bool
     }
     assert!(old.read_leased(|_| ()).is_some(), "seed {seed}: the successor's promise is enough for a lease");
     let handing = old.clone();
-    tokio::spawn(async move { handing.hand_over(replica(next)).await });
+    tokio::spawn(async move { handing.transfer_leader(replica(next)).await });
     pause(broken_after).await;
     c.net.cut(c.nodes[next].id, c.nodes[l].id);
     let until = Instant::now() + Duration::from_millis(500);
@@ -246,21 +233,21 @@ async fn reads_old_state(seed: u64, broken_after: u64, planted: Planted) -> bool
 
 /// Checks: PROTOCOL 26.
 #[test]
-fn no_read_is_old_wherever_the_wire_breaks_during_a_hand_over() {
-    let old_reads = |planted: Planted| {
+fn no_read_is_old_wherever_the_wire_breaks_during_a_transfer() {
+    let old_reads = |injected: Injected| {
         let mut found: Vec<(u64, u64)> = Vec::new();
         for (seed, after) in (0..2).flat_map(|seed| (0..40).map(move |after| (seed, after))) {
             simulate(async {
-                if reads_old_state(seed, after, planted).await {
+                if reads_old_state(seed, after, injected).await {
                     found.push((seed, after));
                 }
             });
         }
         found
     };
-    let found = old_reads(Planted::default());
+    let found = old_reads(Injected::default());
     assert!(found.is_empty(), "(seed, broken after ms): {found:?}");
-    let caught = old_reads(Planted { keeps_lease: true, ..Planted::default() });
+    let caught = old_reads(Injected { keeps_lease: true, ..Injected::default() });
     assert!(!caught.is_empty(), "a leader that keeps its lease was not noticed");
 }
 
@@ -282,7 +269,7 @@ fn a_node_that_ends_leads_nothing_and_takes_nothing_back() {
             let most = (0..3).max_by_key(|i| leads(&c, *i)).unwrap();
             assert!(leads(&c, most) > 10, "seed {seed}");
             let begun = Instant::now();
-            c.host(most).hand_over_all(Duration::from_secs(5)).await;
+            c.host(most).transfer_leaders(Duration::from_secs(5)).await;
             let took = begun.elapsed();
             assert_eq!(leads(&c, most), 0, "seed {seed}");
             assert!(took < Duration::from_secs(2), "seed {seed}: {took:?}");
@@ -299,7 +286,11 @@ fn a_node_that_ends_leads_nothing_and_takes_nothing_back() {
         let l = c.leader(3000).await;
         let begun = Instant::now();
         let limit = Duration::from_secs(5);
-        tokio::join!(c.host(0).hand_over_all(limit), c.host(1).hand_over_all(limit), c.host(2).hand_over_all(limit));
+        tokio::join!(
+            c.host(0).transfer_leaders(limit),
+            c.host(1).transfer_leaders(limit),
+            c.host(2).transfer_leaders(limit)
+        );
         assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
         assert_eq!(c.host(l).group(GROUP).unwrap().status().stopped, None);
     });

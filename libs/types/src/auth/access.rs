@@ -1,12 +1,13 @@
-//! Access tokens: what people, monitoring and nodes show in place of the cluster token. Each has a role and an end.
+//! Access tokens, which users, monitoring and nodes present in place of the cluster token. Each has a role and an
+//! expiry time.
 //!
 //! A token is text, `fusefs-access-1.ROLE.ID.EXPIRES.VOLUME.RIGHT.NODE.MAC`: ID in hex, EXPIRES in seconds since 1970,
 //! VOLUME a number (0 = none), RIGHT `ro` or `rw`, the node's name in hex, and in hex `HMAC-SHA256(HMAC-SHA256(cluster
 //! token, "fusefs access token key v1"), everything before the last dot)`. A master verifies it by itself; the leading
-//! one also looks whether it was revoked. Metanodes take none, they only pass calls with one on to the masters.
+//! one also checks whether it was revoked. Metanodes accept none; they only forward calls with one to the masters.
 //!
-//! A browser that shows the masters' page has the same words in a cookie, signed with another key: as a token they are
-//! worth nothing.
+//! A browser that shows the masters' page has the same fields in a cookie. The cookie is signed with another key, so it
+//! is not valid as a token.
 
 use super::{ACCESS_PREFIX, ClusterToken, hmac_sha256, mount::unhex, same_bytes};
 use crate::{FsError, VolumeId, problems::lasting};
@@ -18,7 +19,7 @@ const COOKIE_LABEL: &[u8] = b"fusefs page cookie key v1";
 /// What a holder of an access token is. `MasterCall::is_for` says which calls that allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AccessRole {
-    /// Does everything that people do.
+    /// May do everything that users can do.
     Admin,
     /// Sees everything, and keeps the servers running.
     Operator,
@@ -35,7 +36,7 @@ impl AccessRole {
     pub const ALL: [AccessRole; 5] =
         [AccessRole::Admin, AccessRole::Operator, AccessRole::Volume, AccessRole::Metrics, AccessRole::Node];
 
-    /// As people write it.
+    /// The name as users write it.
     pub fn name(self) -> &'static str {
         match self {
             AccessRole::Admin => "admin",

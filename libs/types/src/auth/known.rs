@@ -16,7 +16,6 @@ const KEPT: usize = 2;
 /// # Errors
 /// Invalid: there are none or too many, or one is unusable ([`ClusterToken::new`]).
 pub fn read_tokens(file: &[u8]) -> Result<Vec<ClusterToken>, FsError> {
-    let file = file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file); // some editors on Windows begin with it
     let lines = file.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
     let tokens = lines.map(ClusterToken::new).collect::<Result<Vec<_>, _>>()?;
     if (1..=KEPT).contains(&tokens.len()) { Ok(tokens) } else { Err(FsError::Invalid) }
@@ -134,7 +133,7 @@ mod tests {
     fn a_file_has_the_token_and_perhaps_the_one_before() {
         let (a, b) = (token("token-a-0123456789"), token("token-b-0123456789"));
         assert_eq!(read_tokens(b"token-a-0123456789\n"), Ok(vec![a.clone()]));
-        assert_eq!(read_tokens("\u{feff}token-a-0123456789\r\n".as_bytes()), Ok(vec![a.clone()]));
+        assert_eq!(read_tokens(b"token-a-0123456789\r\n"), Ok(vec![a.clone()]));
         assert_eq!(read_tokens(b"\ntoken-b-0123456789 \r\ntoken-a-0123456789"), Ok(vec![b, a]));
         let three = b"token-a-0123456789\ntoken-b-0123456789\ntoken-c-0123456789\n";
         for bad in [&b""[..], b"\n", b"short", b"token-a-0123456789\nshort", three] {

@@ -1,5 +1,5 @@
-//! Who sends a request, as text for its head: a server then knows it before it reads the body, and strangers get no
-//! memory (PROTOCOL 50). The envelope in the body says the same, and is what counts.
+//! The sender of a request, as text for its header. A server thus knows the sender before it reads the body, and spends
+//! no memory on unauthenticated clients (PROTOCOL 50). The envelope in the body says the same, and is authoritative.
 //!
 //! In hex: session (16 bytes), volume (8 bytes), credential. Servers of earlier versions do not look at it.
 

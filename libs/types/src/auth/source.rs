@@ -7,7 +7,7 @@ use std::{fmt, sync::Arc};
 /// Reads a credential. The argument is one that servers refuse, or empty: then there may be another one by now.
 type Read = dyn Fn(&[u8]) -> Bytes + Send + Sync;
 
-/// A credential that is read anew for each use, because people and programs replace it. Clones share the source.
+/// A credential that is read anew for each use, because users and programs replace it. Clones share the source.
 #[derive(Clone)]
 pub struct CredentialSource(Arc<Read>);
 

@@ -5,8 +5,6 @@
 use super::stores::{META_DIR, StoreCredentials, StoreRecord};
 use crate::{FamilyId, Hlc, KeyRange, ObjectId, PartitionId, StoreId, VolumeId};
 
-/// Feature level from which a partition deletes objects only with a [`DeletePermit`], and can be in a restore point.
-pub const POINTS_LEVEL: u32 = 11;
 /// Label with the source of a clone, in the form that [`CloneSource::parse`] reads.
 pub const FROM_LABEL: &str = "fusefs.io/from";
 /// Longest time for which a partition delays mutations for a restore point.
@@ -157,7 +155,7 @@ pub struct ImageStore {
 
 /// An image to upload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ImageOrder {
+pub struct ImageRequest {
     /// Destination.
     pub at: ImageStore,
     /// Generation of the family.
@@ -180,7 +178,7 @@ pub enum PointStep {
     /// Ends the delay, and captures the state if this is still its stamp. Conflict: it is not.
     Release(Hlc),
     /// Uploads the captured state. Reply: Image; Ok while it runs; Problems if it failed.
-    Upload(Box<ImageOrder>),
+    Upload(Box<ImageRequest>),
 }
 
 /// The state with which a replica of a clone or a restored volume starts.
@@ -288,7 +286,7 @@ pub struct VolumeBackups {
 
 /// A request to restore all volumes of a store onto this cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RestoreOrder {
+pub struct RestoreRequest {
     /// The store, as for adding it.
     pub store: StoreRecord,
     /// Only lists what would be restored.

@@ -1,8 +1,8 @@
-//! What masters are asked over gRPC, and what they answer, on one page. HTTP/JSON is a façade over the same calls.
+//! All gRPC requests to masters, and their replies, on one page. HTTP/JSON is a façade over the same calls.
 //! CONTRIBUTING.md names each place that a new call touches, and `xtask tidy` compares its list with the code.
 
 use super::{
-    eviction::Blocker,
+    eviction::BlockerReport,
     members::{MasterMember, MoveStatus, PartitionStatus},
     nodes::{Heartbeat, NodeRecord, NodeStatus},
     overview::Overview,
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     ClusterId, FsError, MountId, NodeId, PartitionId, SessionId, StoreId, Token, VolumeId,
-    backup::{DeletePermit, RestoreOrder, VolumeBackups},
+    backup::{DeletePermit, VolumeBackups},
     problems::{Fault, NodeFault},
     publish::{Publication, PublishSpec},
     space::LeaseGrant,
@@ -39,9 +39,9 @@ pub enum MayCall {
 /// What is special about a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallKind {
-    /// The asked master answers for itself. All other calls are answered by the leader, to which masters forward them.
+    /// The receiving master serves the call itself. The leader serves all other calls, which masters forward to it.
     Local,
-    /// The answer grows with the cluster, and travels in parts.
+    /// The reply grows with the cluster, and travels in parts.
     Long,
     /// The leader works on it for long: it probes stores, or waits for replicas.
     Slow,
@@ -60,7 +60,7 @@ macro_rules! master_calls {
             $(, is: $($kind:ident)+)?
         }
     )*) => {
-        /// What a master is asked.
+        /// A request to a master.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum MasterCall {
             $($(#[$doc])* $call $(($($part),*))?,)*
@@ -127,22 +127,22 @@ master_calls! {
     GetMap(VolumeId) { name: "get_map", may: (volume) => SessionsOf(*volume) }
     /// Opens or resumes a session.
     OpenSession(SessionRequest) { name: "open_session", may: (request) => Mount(request.token.attach) }
-    /// Renews the lease, and reports what the mount waits for and which servers it cannot reach. Answer: Lease. Stale
+    /// Renews the lease, and reports what the mount waits for and which servers it cannot reach. Reply: Lease. Stale
     /// when the session was ended.
     RenewSession(SessionId, Token, Vec<Fault>) { name: "renew_session", may: (own, ..) => Session(*own) }
-    /// A partition leader: may this session mutate here? The attachment is recorded before the answer.
+    /// A partition leader asks whether this session may mutate there. The attachment is recorded before the reply.
     AttachSession(SessionId, PartitionId, Token) { name: "attach_session" }
     /// Clean unmount: everything flushed, `leftovers` = objects that may be unreferenced (0 skips the sweep).
     CloseSession(SessionId, Token, u64) { name: "close_session", may: (own, ..) => Session(*own), is: Slow }
     /// Ends a session by force. Returns when every partition that knows it has ended it.
     RevokeSession(SessionId) { name: "revoke_session", is: Slow Removal }
-    /// The same for people. InUse: the client is alive, and `force` is not set.
+    /// Ends a session by force, at a user's request. InUse: the client is alive, and `force` is not set.
     EndSession(SessionId, bool) { name: "end_session", is: Slow Removal }
-    /// Sessions attached to a partition (orphan questions, fsck).
+    /// Sessions attached to a partition (orphan queries, fsck).
     SessionsOf(PartitionId) { name: "sessions_of", is: Long }
     /// All sessions of a volume.
     ListSessions(VolumeId) { name: "list_sessions", is: Long }
-    /// Store of a volume with its present secrets, for metanodes and for the volume's living sessions. Answer:
+    /// Store of a volume with its present secrets, for metanodes and for the volume's living sessions. Reply:
     /// StoreAccess.
     StoreAccess(VolumeId) { name: "store_access", may: (volume) => SessionsOf(*volume) }
     /// A node that can mount volumes announces itself (idempotent). Volumes are published to announced nodes only.
@@ -160,7 +160,7 @@ master_calls! {
     /// A mount token ([`crate::auth::MountClaim`]): volume, node, attach generation. Fenced when there is no such
     /// right.
     MountToken(String, String, u64) { name: "mount_token" }
-    /// What the asked master reports about itself: each master answers, not only the leader. Answer: Faults.
+    /// What the receiving master reports about itself. Each master replies, not only the leader. Reply: Faults.
     OwnFaults { name: "own_faults", is: Local }
     /// Takes all replicas from a metanode (address or id), or ends that. It gets no new ones meanwhile.
     DrainNode(String, bool) { name: "drain_node" }
@@ -173,24 +173,25 @@ master_calls! {
     /// place.
     MoveReplica(PartitionId, String, String) { name: "move_replica" }
     /// Has another replica lead, on this metanode (empty = any).
-    HandOver(PartitionId, String) { name: "hand_over", is: Slow }
+    TransferLeader(PartitionId, String) { name: "hand_over", is: Slow }
     /// Replicas that each partition of a volume should have.
     SetReplicas(String, u32) { name: "set_replicas" }
-    /// The masters. Answer: Masters.
+    /// Lists the masters. Reply: Masters.
     ListMasters { name: "list_masters" }
-    /// Takes a master in, by address, and another one out, by address or id (each may be empty). Returns when that is
-    /// done. Answer: Masters.
+    /// Adds a master, by address, and removes another one, by address or id (each may be empty). Returns when that is
+    /// done. Reply: Masters.
     ChangeMasters(String, String) { name: "change_masters", is: Slow }
-    /// To a new master, which joins these. Answer: Masters, with the asked one alone.
+    /// Makes a new master, which receives the call, join these. Reply: Masters, with only the receiving one.
     JoinMasters(Vec<Member>) { name: "join_masters", is: Local }
-    /// Makes an access token. Answer: Token.
+    /// Makes an access token. Reply: Token.
     CreateToken(AccessSpec) { name: "create_token" }
-    /// Access tokens that have not expired. Answer: Tokens.
+    /// Access tokens that have not expired, or that sessions still use. Reply: Tokens.
     ListTokens { name: "list_tokens" }
-    /// Takes an access token back, by its id.
-    RevokeToken(u64) { name: "revoke_token", is: Removal }
-    /// A node plugin shows the token of its ServiceAccount, and gets an access token of its node for a short time. Each
-    /// sender may ask: the proof is in the call. Answer: Token.
+    /// Revokes an access token by its ID, and returns when the living metanodes refuse its sessions. Reply: Ok, or
+    /// Sessions with these and with all whose token is unknown and may be this one.
+    RevokeToken(u64) { name: "revoke_token", is: Slow Removal }
+    /// A node plugin presents the token of its ServiceAccount, and gets a short-lived access token of its node. Any
+    /// sender may make this call, because the proof is in it. Reply: Token.
     ProveNode(String) { name: "prove_node", is: Local }
     /// Unsafe. A partition that has lost most of its replicas for good goes on with the one on this metanode (empty =
     /// that with the longest log). What only the others had is lost.
@@ -208,20 +209,18 @@ master_calls! {
     /// For how many seconds a volume keeps what is removed; 0 = it gives up what it has kept.
     SetTrash(String, u64) { name: "set_trash", is: Slow }
     /// Takes a snapshot (volume, name), and waits until it is in the store. Unless the flag is set, mounts first get
-    /// some seconds to flush. Answer: Backups, with the volume alone.
+    /// some seconds to flush. Reply: Backups, with the volume alone.
     CreateSnapshot(String, String, bool) { name: "create_snapshot", is: Slow Long }
     /// Deletes a snapshot. Its clones are not affected.
     DeleteSnapshot(String) { name: "delete_snapshot", is: Slow Removal }
-    /// Restore points of all volumes. Answer: Backups.
+    /// Restore points of all volumes. Reply: Backups.
     ListBackups { name: "list_backups", is: Long }
     /// A volume's backup interval (0 = off) and retention, in seconds; None = unchanged.
     SetBackup(String, Option<u64>, Option<u64>) { name: "set_backup" }
     /// As CreateVolume, for a volume with [`crate::backup::FROM_LABEL`]. Masters without clones refuse this call; they
     /// would ignore the label.
     CloneVolume(VolumeSpec) { name: "clone_volume", is: Slow }
-    /// Takes a store over, and starts to restore its volumes. Answer: Backups.
-    Restore(RestoreOrder) { name: "restore", is: Slow Long }
-    /// A partition's leader asks which dead objects it may delete. Answer: Permit.
+    /// A partition's leader asks which dead objects it may delete. Reply: Permit.
     PermitDeletion(PartitionId) { name: "permit_deletion" }
     /// Partitions that a volume is to have at least. The masters add them in the background.
     SetPartitions(String, u32) { name: "set_partitions" }
@@ -229,24 +228,27 @@ master_calls! {
     Points(PointCall) { name: "points", is: Slow Long }
     /// After how many seconds a volume evicts a silent session that others wait for; 0 = never.
     SetEvictAfter(String, u64) { name: "set_evict_after" }
-    /// A metanode names the sessions that others wait for. Answer: Sessions, the silent ones among them, each with the
-    /// time for which it has surely been silent while the masters could hear.
-    ReportBlockers(Vec<Blocker>) { name: "report_blockers", is: Long }
+    /// A metanode reports the sessions that others wait for. Reply: Ok.
+    ReportBlockers(BlockerReport) { name: "report_blockers", is: Long }
     /// The machine of this mount, with this attach generation, is alive although its client does not respond.
     Vouch(MountId, u64) { name: "vouch", may: (_, attach) => Mount(*attach) }
     /// Whether the mount of this ended session may open a new one. Stale: no. Conflict: its end is not complete yet.
     MayReturn(SessionRequest) { name: "may_return", may: (request) => Mount(request.token.attach) }
-    /// The asked master tries its own keys of a store. Answer: Store, with the results as its probe.
+    /// The receiving master tries its own keys of a store. Reply: Store, with the results as its probe.
     CheckStore(StoreRecord, CheckDepth) { name: "check_store", is: Local Slow }
-    /// Wraps a store's key with the master key of this name. Answer: Store.
+    /// Wraps a store's key with the master key of this name. Reply: Store.
     RekeyStore(String, String) { name: "rekey_store", is: Slow }
     /// See [`SourceCall`].
     Sources(SourceCall) { name: "sources", is: Slow }
     /// As StoreAccess, for a source that is linked to the volume. An anonymous one has empty credentials.
     SourceAccess(VolumeId, String) { name: "source_access", may: (volume, _) => SessionsOf(*volume) }
+    /// Whether the client of this session is dead, for a caller that has its journal and has watched it for so many
+    /// milliseconds. Ok: it has been silent for a whole lease, or the session has ended. InUse: it was alive while the
+    /// caller watched. Conflict: neither is known yet.
+    ConfirmDead(SessionRequest, u64) { name: "confirm_dead", may: (request, _) => Mount(request.token.attach) }
 }
 
-/// Answer of cluster info.
+/// Reply to a request for cluster info.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterInfo {
     /// Cluster.
@@ -257,8 +259,8 @@ pub struct ClusterInfo {
     pub nodes: Vec<NodeStatus>,
     /// Volumes.
     pub volumes: Vec<VolumeRecord>,
-    /// Partitions without a leader or with failed replicas, in words; empty = all data safe.
-    pub problems: Vec<String>,
+    /// What is wrong; empty = all data safe.
+    pub problems: Vec<crate::problems::Problem>,
     /// What servers report about themselves. Each has its line in `problems`, too.
     pub faults: Vec<NodeFault>,
     /// Deleted volumes that still have objects or replicas.
@@ -267,7 +269,20 @@ pub struct ClusterInfo {
     pub moves: Vec<MoveStatus>,
 }
 
-/// Answer to a [`MasterCall`].
+impl From<MasterRefusal> for crate::Failure {
+    fn from(refusal: MasterRefusal) -> crate::Failure {
+        crate::Failure { text: refusal.message, cause: refusal.cause }
+    }
+}
+
+impl ClusterInfo {
+    /// The problems in words.
+    pub fn problem_lines(&self) -> Vec<String> {
+        self.problems.iter().map(|problem| problem.text.clone()).collect()
+    }
+}
+
+/// Reply to a [`MasterCall`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MasterReply {
     /// Done.
@@ -318,12 +333,16 @@ pub enum MasterReply {
     Tokens(Vec<AccessStatus>),
     /// Overview.
     Overview(Overview),
-    /// CreateSnapshot, ListBackups, Restore.
+    /// CreateSnapshot, ListBackups, Points.
     Backups(Vec<VolumeBackups>),
     /// PermitDeletion.
     Permit(DeletePermit),
     /// [`SourceCall::List`].
     Sources(Vec<SourceStatus>),
+    /// Heartbeat, when [`Heartbeat::suspended`] is outdated: all suspended sessions.
+    Suspended(Vec<SessionId>),
+    /// ReportBlockers: those that have ended everywhere, unless a recovery has lost that.
+    Ended(Vec<SessionId>),
 }
 
 /// A refused master call: errno-shaped code and a sentence that says what to do.
@@ -331,8 +350,10 @@ pub enum MasterReply {
 pub struct MasterRefusal {
     /// Code.
     pub error: FsError,
-    /// Sentence for people; never parsed.
+    /// A human-readable sentence; never parsed.
     pub message: String,
     /// NotLeader: address of the leader.
     pub leader: Option<String>,
+    /// What is behind the code, if a caller may need to know.
+    pub cause: Option<crate::Cause>,
 }

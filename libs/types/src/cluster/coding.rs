@@ -10,8 +10,6 @@ const ENCRYPTION_CHECK: &str = "encryption";
 const KEYRING_CHECK: &str = "keyring";
 /// The only compression.
 pub const ZSTD: &str = "zstd";
-/// No release below this feature level can use a coded store.
-pub const CODING_LEVEL: u32 = 14;
 const KEY_NAME_BYTES_MAX: usize = 253;
 
 /// The settings. The default is a plain store.
@@ -66,7 +64,7 @@ impl StoreCoding {
             (KEYRING_CHECK, (!self.keyring.is_empty()).then(|| hex::encode(&self.keyring))),
         ];
         let own = own.into_iter().filter_map(|(name, detail)| {
-            Some(ProbeCheck { name: name.into(), ok: true, required: false, detail: detail? })
+            Some(ProbeCheck { name: name.into(), ok: true, required: false, detail: detail?, fault: None })
         });
         own.chain(probe.iter().filter(|check| !check.is_coding()).cloned()).collect()
     }

@@ -30,7 +30,9 @@ impl ClusterInfo {
 
     /// Whether a metanode reports that it lacks this resource. It stays full a little below the mark.
     fn lacks(&self, node: &NodeStatus, key: &str) -> bool {
-        self.faults.iter().any(|f| f.fault.key == key && f.who.strip_prefix("metanode ") == Some(&node.record.addr))
+        self.faults
+            .iter()
+            .any(|f| f.fault.key == key && f.reporter() == crate::problems::Reporter::Metanode(&node.record.addr))
     }
 
     /// Bytes of state that still fit into the memory of a metanode; None = it has no limit.
@@ -142,7 +144,7 @@ mod tests {
         let mut info = cluster(&[84, 80, 77]);
         assert_eq!(info.files_left(), Some(100_000));
         info.nodes[0].record.addr = "m:1".into();
-        let fault = Fault { key: MEMORY.into(), subject: String::new(), text: String::new(), for_ms: 0 };
+        let fault = Fault { key: MEMORY.into(), subject: String::new(), text: String::new(), for_ms: 0, job: None };
         info.faults.push(NodeFault { who: "metanode m:1".into(), fault });
         assert_eq!(info.files_left(), Some(0));
     }

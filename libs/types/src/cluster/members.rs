@@ -3,7 +3,7 @@
 use super::volumes::Member;
 use crate::{NodeId, PartitionId, ReplicaId};
 
-/// Place in a group's log of the entry that names its members.
+/// Position in a group's log of the entry that names its members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MembersAt {
     /// Term of the entry.
@@ -13,7 +13,7 @@ pub struct MembersAt {
 }
 
 /// Last entry of a replica's log. Of two, the greater one is that of the longer log. The default is an empty log, or
-/// one that a metanode of an earlier version does not tell of.
+/// one that a metanode of an earlier version does not report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogEnd {
     /// Term of the entry.
@@ -42,9 +42,9 @@ pub struct GroupMembers {
     pub voters: Vec<Vec<ReplicaId>>,
     /// Those that get the log and have no vote.
     pub learners: Vec<Learner>,
-    /// The replica that answers.
+    /// The replica that replies.
     pub leader: ReplicaId,
-    /// Members that answered the leader lately, itself included.
+    /// Members that responded to the leader lately, itself included.
     pub heard: Vec<ReplicaId>,
 }
 
@@ -55,12 +55,12 @@ pub enum MemberChange {
     AddLearner(Member),
     /// These vote from now on. Earlier voters that are not among them are no members any more.
     Voters(Vec<ReplicaId>),
-    /// The same voters again, at their present addresses and without learners: orders that were made before are too
-    /// late.
+    /// The same voters again, at their present addresses and without learners. Commands that were issued before are
+    /// then too late.
     Settle,
 }
 
-/// A master as people see it.
+/// A master as users see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MasterMember {
     /// Its replica of the masters' log. No other disk ever has this number.
@@ -73,7 +73,7 @@ pub struct MasterMember {
     pub votes: bool,
     /// It leads.
     pub leads: bool,
-    /// It has answered the leading master lately.
+    /// It has responded to the leading master lately.
     pub up: bool,
     /// Log entries that it lacks. `u64::MAX`: nothing has arrived there since the leading master leads.
     pub behind: u64,
@@ -88,7 +88,7 @@ pub enum Duty {
     Leaving,
 }
 
-/// A move as people see it.
+/// A move as users see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MoveStatus {
     /// Partition that gets a replica, loses one, or both.
@@ -111,7 +111,7 @@ pub struct MoveStatus {
     pub left_s: u64,
 }
 
-/// A replica as people see it.
+/// A replica as users see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaStatus {
     /// Replica.
@@ -134,7 +134,7 @@ pub struct ReplicaStatus {
     pub log: LogEnd,
 }
 
-/// A partition as people see it.
+/// A partition as users see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PartitionStatus {
     /// Partition.
@@ -145,7 +145,7 @@ pub struct PartitionStatus {
     pub members: Vec<ReplicaStatus>,
     /// The move that is under way.
     pub moving: Option<MoveStatus>,
-    /// The last entry that a leader has reported as executed; 0 = the leading master has heard of none.
+    /// The last entry that a leader has reported as executed; 0 = the leading master has received no such report.
     pub executed: u64,
     /// As its leader has reported them last.
     pub delegations: DelegationCounts,
@@ -158,8 +158,8 @@ pub struct DelegationCounts {
     pub living: u64,
     /// Directories for whose return requests wait, or have waited in the last 2 s.
     pub awaited: u64,
-    /// Questions to delegates since the replica was started.
-    pub call_backs: u64,
+    /// Recalls sent to delegates since the replica was started.
+    pub recalls: u64,
     /// Silent delegates that have lost their directories since then.
     pub revoked: u64,
 }

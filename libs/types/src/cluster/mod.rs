@@ -1,5 +1,5 @@
-//! What the master knows and is asked: nodes, stores, volumes, partition maps, sessions. `proto` converts these,
-//! `cluster-state` keeps them, `meta-client` and `metanode` ask for them, the HTTP API shows them as JSON.
+//! The master's state and requests: nodes, stores, volumes, partition maps, sessions. `proto` converts these,
+//! `cluster-state` keeps them, `meta-client` and `metanode` request them, the HTTP API shows them as JSON.
 
 pub mod backup;
 mod calls;

@@ -1,4 +1,4 @@
-//! Metanodes: what they report, and what masters ask of them.
+//! Metanodes: their reports, and the masters' commands to them.
 
 use super::{
     members::{DelegationCounts, Duty, GroupMembers, LogEnd, MemberChange, MembersAt},
@@ -9,10 +9,10 @@ use super::{
 use crate::{
     Hlc, Ino, KeyRange, NodeId, ObjectId, PartitionId, ReplicaId, SessionId, Token, VolumeId,
     backup::{ObjectLife, PartitionImage, PointStep, ReplicaSeed},
-    check::{CheckAnswer, CheckQuestion},
+    check::{CheckQuery, CheckReply},
     problems::Fault,
     space::PartitionUsage,
-    tree::{TreePage, TreeQuestion},
+    tree::{TreePage, TreeQuery},
     txn::Internal,
 };
 
@@ -100,22 +100,23 @@ pub struct Heartbeat {
     pub faults: Vec<Fault>,
     /// Digest of the nodes' addresses that the masters sent last; 1 = none yet, 0 = send none.
     pub addresses: u64,
-    /// Living sessions that this node's partitions heard of since the last heartbeat, with their tokens. They count as
+    /// Living sessions that this node's partitions have seen since the last heartbeat, with their tokens. They count as
     /// renewed, because their clients may not reach the masters.
     pub sessions: Vec<(SessionId, Token)>,
-    /// What this metanode knows: 0 = no orders of moves, 1 = these, 2 = also secrets of sessions with limits, 3 =
-    /// also [`super::RoomAdvice`].
+    /// Always 3. Masters of release b7cace5d move no replica of a metanode that sends less, and give it no advice.
     pub orders: u32,
     /// Zone that it is in; empty = none. The masters remember it.
     pub zone: String,
+    /// [`super::suspension_digest`] of the sessions that it refuses; 0 = it does not know suspension.
+    pub suspended: u64,
 }
 
-/// Metanode as people see it.
+/// A metanode as users see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
     /// Record.
     pub record: NodeRecord,
-    /// The masters heard of it lately (3 s by default).
+    /// The masters have had contact with it lately (3 s by default).
     pub alive: bool,
     /// Milliseconds since the last heartbeat.
     pub silent_ms: u64,
@@ -139,7 +140,7 @@ pub struct NodeStatus {
     pub state_bytes: u64,
 }
 
-/// What the master asks of a metanode (credential: the cluster token).
+/// A command from the master to a metanode (credential: the cluster token).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeCall {
     /// Creates a replica of a new group (idempotent by replica id).
@@ -153,31 +154,31 @@ pub enum NodeCall {
     ListObjects(PartitionId, Option<ObjectId>, u32),
     /// Of the objects that [`NodeCall::ListObjects`] names, those that are in use. The body of a dead one may be gone.
     LivingObjects(PartitionId, Option<ObjectId>, u32),
-    /// Checks the records of a group that no other group has a part in; answer: problems in words.
+    /// Checks the records of a group that no other group has a part in. The reply has the problems as text.
     Fsck(PartitionId),
     /// Asks the leader of a group for what all partitions of its volume are compared by.
-    Check(PartitionId, CheckQuestion),
+    Check(PartitionId, CheckQuery),
     /// Digest of a replica: (applied index, digest).
     Digest(PartitionId),
     /// Makes a blank replica that joins an existing group (idempotent). The spec names the present members, and itself
     /// last.
     JoinReplica(ReplicaSpec),
-    /// Members of a group; only its leader answers.
+    /// Members of a group; only its leader replies.
     Members(PartitionId),
-    /// Changes them if they are still those of that place in the log. Answer: Ok once it has begun. Conflict: they have
-    /// changed.
+    /// Changes the members if they are still those of that log position. Reply: Ok once the change has begun. Conflict:
+    /// they have changed.
     ChangeMembers(PartitionId, MembersAt, MemberChange),
-    /// The leader hands over to this replica (0 = any that is fit). Ok if another replica leads afterwards.
-    HandOver(PartitionId, ReplicaId),
+    /// Transfers leadership to this replica (0 = any that is fit). Ok if another replica leads afterwards.
+    TransferLeader(PartitionId, ReplicaId),
     /// Unsafe. This replica, whose log ends there, goes on without the others of its group, under this new number
     /// (idempotent). Conflict: its log ends elsewhere by now, or its group has a leader.
     RecoverReplica(PartitionId, ReplicaId, ReplicaId, LogEnd),
     /// Starts a replica anew from its disk.
     RestartReplica(PartitionId, ReplicaId),
     /// Asks the leader of a group to count what it has of a directory tree.
-    CountTree(PartitionId, TreeQuestion),
-    /// Asks the leader of a group which sessions have an inode open, as far as it knows. Answer: Sessions.
-    Holders(PartitionId, Ino),
+    CountTree(PartitionId, TreeQuery),
+    /// Asks the leader of a group which sessions have an inode open, as far as it knows. Reply: Sessions.
+    Openers(PartitionId, Ino),
     /// What sessions have had this metanode do since it started; those that were busy last.
     Loads,
     /// A step of a restore point.
@@ -191,7 +192,7 @@ pub enum NodeCall {
     FilesOf(PartitionId, Vec<ObjectId>),
 }
 
-/// Answer to a [`NodeCall`].
+/// Reply to a [`NodeCall`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeReply {
     /// Done.
@@ -199,16 +200,16 @@ pub enum NodeReply {
     /// ListObjects: sorted; fewer than `limit` = end. LivingObjects: sorted.
     Objects(Vec<ObjectId>),
     /// Fsck.
-    Problems(Vec<String>),
+    Problems(Vec<String>, Option<crate::Cause>),
     /// Check.
-    Checked(CheckAnswer),
+    Checked(CheckReply),
     /// Digest.
     Digest(u64, u64),
     /// Members.
     Members(GroupMembers),
     /// CountTree.
     Tree(TreePage),
-    /// Holders.
+    /// Openers.
     Sessions(Vec<SessionId>),
     /// Loads.
     Loads(Vec<SessionLoad>),

@@ -1,7 +1,7 @@
 //! Calls about restore points that outlive their volume or are read outside the cluster.
 
 use super::stores::StoreRecord;
-use crate::{FamilyId, backup::RestoreOrder};
+use crate::{FamilyId, backup::RestoreRequest};
 
 /// Label of a volume whose backups are dropped with it.
 pub const PURGE_LABEL: &str = "fusefs.io/purge";
@@ -55,16 +55,17 @@ pub enum PointCall {
     DeleteAndPurge(String, bool),
     /// Drops the backups of all deleted volumes of this name.
     Purge(String),
-    /// Answer: Volume, when it is ready.
+    /// Reply: Volume, when it is ready.
     Undelete(Undeletion),
     /// As [`super::MasterCall::CreateSnapshot`], in place of the snapshot at this point.
     ReplaceSnapshot(String, String, bool, u64),
     /// Sets, renews or ends the pin with this random number.
     Pin(u64, Option<PointPin>),
-    /// The masters' credentials for a whole store. Answer: StoreAccess.
+    /// The masters' credentials for a whole store. Reply: StoreAccess.
     Access(StoreRecord),
     /// All points of a family whose images cannot be loaded, and whether its catalog is damaged.
     Report(FamilyId, Vec<u64>, bool),
-    /// As [`super::MasterCall::Restore`]. A family that cannot be restored is left out, and listed as Unreadable.
-    Restore(RestoreOrder, RestoreChoice),
+    /// Takes a store over, and starts to restore its volumes. Reply: Backups.
+    /// A family that cannot be restored is left out, and listed as Unreadable.
+    Restore(RestoreRequest, RestoreChoice),
 }

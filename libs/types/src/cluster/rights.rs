@@ -14,14 +14,15 @@ use crate::{
 /// Roles that may read the metrics of masters and metanodes.
 pub const METRICS_FOR: &[AccessRole] = &[Admin, Operator, Metrics];
 /// Roles that may ask a partition how full it is.
-pub const USAGE_FOR: &[AccessRole] = PEOPLE;
+pub const USAGE_FOR: &[AccessRole] = OPERATORS;
 
 /// Only masters, metanodes and the CSI controller.
 const SERVERS: &[AccessRole] = &[];
 const ADMIN: &[AccessRole] = &[Admin];
-const PEOPLE: &[AccessRole] = &[Admin, Operator];
-/// The answer to a node has only what is published there.
-const PEOPLE_AND_NODES: &[AccessRole] = &[Admin, Operator, Node];
+const MOUNTS: &[AccessRole] = &[Admin, AccessRole::Volume];
+const OPERATORS: &[AccessRole] = &[Admin, Operator];
+/// The reply to a node has only what is published there.
+const WITH_NODES: &[AccessRole] = &[Admin, Operator, Node];
 
 impl MasterCall {
     /// Roles that may make the call. A new call has to be put into one of the rows.
@@ -35,10 +36,10 @@ impl MasterCall {
             | MasterCall::OwnFaults
             | MasterCall::ListPartitions(_)
             | MasterCall::ListBackups
-            | MasterCall::Overview => PEOPLE,
+            | MasterCall::Overview => OPERATORS,
             // Metanodes make it with a token that they are shown, to learn whether the masters take that.
             MasterCall::ListMasters => METRICS_FOR,
-            MasterCall::ListVolumes | MasterCall::ListSessions(_) | MasterCall::ListPublications(_) => PEOPLE_AND_NODES,
+            MasterCall::ListVolumes | MasterCall::ListSessions(_) | MasterCall::ListPublications(_) => WITH_NODES,
             // Keeps servers running, and loses no data.
             MasterCall::ProbeStore(_)
             | MasterCall::ExpandVolume(..)
@@ -46,9 +47,9 @@ impl MasterCall {
             | MasterCall::DrainNode(..)
             | MasterCall::RemoveNode(_)
             | MasterCall::MoveReplica(..)
-            | MasterCall::HandOver(..)
+            | MasterCall::TransferLeader(..)
             | MasterCall::RestartReplica(..)
-            | MasterCall::SetReplicas(..) => PEOPLE,
+            | MasterCall::SetReplicas(..) => OPERATORS,
             // Makes and deletes, may lose data, gives rights, or has masters connect to a new address and show it the
             // cluster token.
             MasterCall::AddStore(_)
@@ -67,7 +68,6 @@ impl MasterCall {
             | MasterCall::DeleteSnapshot(_)
             | MasterCall::SetBackup(..)
             | MasterCall::CloneVolume(_)
-            | MasterCall::Restore(_)
             | MasterCall::Points(_)
             | MasterCall::RecoverPartition(..)
             | MasterCall::ChangeMasters(..)
@@ -76,7 +76,7 @@ impl MasterCall {
             | MasterCall::RevokeToken(_) => ADMIN,
             // `fusefs fsck` looks at objects, and corrects what partitions know of sessions.
             MasterCall::StoreAccess(_) | MasterCall::SourceAccess(..) | MasterCall::AttachSession(..) => ADMIN,
-            MasterCall::OpenSession(_) | MasterCall::MayReturn(_) => &[Admin, AccessRole::Volume],
+            MasterCall::OpenSession(_) | MasterCall::MayReturn(_) | MasterCall::ConfirmDead(..) => MOUNTS,
             // The random ID of the mount is the proof: no call lists it.
             MasterCall::Vouch(..) => &[Admin, AccessRole::Volume, Node],
             MasterCall::AddMounter(_) | MasterCall::MountToken(..) => &[Node],
@@ -107,7 +107,7 @@ impl MasterCall {
         own && self.roles().contains(&holder.role)
     }
 
-    /// Whether the masters write the call into their audit log: it changes something, and people or orchestrators make
+    /// Whether the masters write the call into their audit log: it changes something, and users or orchestrators make
     /// it.
     pub fn is_audited(&self) -> bool {
         match self {
@@ -123,7 +123,7 @@ impl MasterCall {
             | MasterCall::DrainNode(..)
             | MasterCall::RemoveNode(_)
             | MasterCall::MoveReplica(..)
-            | MasterCall::HandOver(..)
+            | MasterCall::TransferLeader(..)
             | MasterCall::RestartReplica(..)
             | MasterCall::SetReplicas(..) => true,
             other => other.roles() == ADMIN,
@@ -132,19 +132,20 @@ impl MasterCall {
 }
 
 impl NodeCall {
-    /// Roles that may make the call to a metanode: `fusefs fsck` makes those of admins, `fusefs top` that of people.
+    /// Roles that may make the call to a metanode: `fusefs fsck` makes those of admins, `fusefs top` that of users.
     /// `fusefs info` and `du` also read as clients do, which no role may. The masters make all others.
     pub fn roles(&self) -> &'static [AccessRole] {
         match self {
             NodeCall::ListObjects(..)
             | NodeCall::LivingObjects(..)
+            | NodeCall::ObjectLives(..)
             | NodeCall::FilesOf(..)
             | NodeCall::Fsck(_)
             | NodeCall::Check(..)
             | NodeCall::Command(_, Internal::Mend(_) | Internal::EndSession { .. }) => ADMIN,
-            NodeCall::Loads => PEOPLE,
+            NodeCall::Loads => OPERATORS,
             NodeCall::CountTree(..)
-            | NodeCall::Holders(..)
+            | NodeCall::Openers(..)
             | NodeCall::CreateReplica(_)
             | NodeCall::DestroyReplica(..)
             | NodeCall::Command(..)
@@ -152,11 +153,10 @@ impl NodeCall {
             | NodeCall::JoinReplica(_)
             | NodeCall::Members(_)
             | NodeCall::ChangeMembers(..)
-            | NodeCall::HandOver(..)
+            | NodeCall::TransferLeader(..)
             | NodeCall::RecoverReplica(..)
             | NodeCall::Point(..)
             | NodeCall::SeedReplica(..)
-            | NodeCall::ObjectLives(..)
             | NodeCall::RestartReplica(..) => SERVERS,
         }
     }

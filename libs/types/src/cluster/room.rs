@@ -72,7 +72,7 @@ pub struct SpillTarget {
     pub level: u32,
 }
 
-/// What the leading master tells a metanode about its partitions. It is advice, and in no log.
+/// What the leading master sends a metanode about its partitions. It is advice, and in no log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoomAdvice {
     /// Those that are not open.

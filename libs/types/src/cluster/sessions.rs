@@ -18,7 +18,7 @@ pub struct SessionRequest {
     pub session: SessionId,
     /// Token: attach generation as granted (0 = not CSI), incarnation of this process.
     pub token: Token,
-    /// Host name and pid, for people.
+    /// Host name and pid, for display.
     pub client: String,
     /// Read-only mount.
     pub read_only: bool,
@@ -47,11 +47,11 @@ pub struct SessionGrant {
     pub credentials: StoreCredentials,
     /// Root inode of the mount.
     pub root: Ino,
-    /// Bytes and inodes lent (u64::MAX = unlimited).
+    /// Bytes and inodes delegated (u64::MAX = unlimited).
     pub credit: (u64, u64),
 }
 
-/// Session as people see it and as partitions ask for it.
+/// A session as users see it and as partitions request it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionStatus {
     /// Session.
@@ -70,6 +70,31 @@ pub struct SessionStatus {
     pub attached: Vec<PartitionId>,
     /// It is ending: some partitions that know it have not confirmed the end yet.
     pub ending: bool,
+    /// None: the masters have not recorded its credential.
+    pub access: Option<SessionAccess>,
+}
+
+/// The credential that a session presented last.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SessionAccess {
+    /// ID of the access token; 0 = it was the cluster token or a mount token.
+    pub token: u64,
+    /// Name of the access token.
+    pub name: String,
+    /// The token was revoked, so servers refuse the session until it presents a valid one.
+    pub suspended: bool,
+}
+
+impl SessionStatus {
+    /// See [`SessionAccess::suspended`].
+    pub fn is_suspended(&self) -> bool {
+        self.access.as_ref().is_some_and(|access| access.suspended)
+    }
+}
+
+/// Digest of a set of suspended sessions, never 0. Their IDs are random, so a sum is enough.
+pub fn suspension_digest<'a>(sessions: impl IntoIterator<Item = &'a SessionId>) -> u64 {
+    sessions.into_iter().fold(1, |sum: u64, session| sum.wrapping_add(session.0 as u64)).max(1)
 }
 
 /// What a session has had a metanode do since that started.
@@ -77,7 +102,7 @@ pub struct SessionStatus {
 pub struct SessionLoad {
     /// Session.
     pub session: SessionId,
-    /// Questions.
+    /// Read RPCs.
     pub reads: u64,
     /// Changes.
     pub writes: u64,

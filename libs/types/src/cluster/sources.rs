@@ -42,16 +42,16 @@ pub struct SourceStatus {
     pub unsaved: Vec<String>,
 }
 
-/// What an admin asks about sources.
+/// An admin's request about sources.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SourceCall {
     /// Adds one that can be listed, or changes its address and credentials.
     Add(SourceRecord),
-    /// Answer: Sources.
+    /// Reply: Sources.
     List,
     /// Forgets one. InUse: others than these families, which the caller has found free of it, are linked to it.
     Remove(String, Vec<FamilyId>),
-    /// Its credentials. Answer: StoreAccess.
+    /// Its credentials. Reply: StoreAccess.
     Access(String),
     /// Lets a volume and its family read a source. UpgradeNeeded: a mount or a metanode could not.
     Link(String, VolumeId),

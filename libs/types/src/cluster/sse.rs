@@ -62,7 +62,7 @@ impl StoreSse {
     }
 
     fn check(&self) -> ProbeCheck {
-        ProbeCheck { name: SSE_CHECK.into(), ok: true, required: false, detail: self.to_string() }
+        ProbeCheck { name: SSE_CHECK.into(), ok: true, required: false, detail: self.to_string(), fault: None }
     }
 }
 

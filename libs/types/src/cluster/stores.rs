@@ -1,9 +1,27 @@
 //! Object stores.
 
-use crate::{StoreId, VolumeId};
+use crate::{ClusterId, StoreId, VolumeId};
 
 /// Check of a store whose mounts get keys that open only the objects of their volume. Other stores do not have it.
 pub const VOLUME_KEYS_CHECK: &str = "volume-keys";
+
+/// Entry in the probe of a request, with the [`MountKeys`] of a new store. No store has it.
+const ASKED_KEYS: &str = "asked-keys";
+
+/// Entry in the probe of a volume's record, with the cluster that the marker beside its objects names.
+const VOLUME_MARKER: &str = "volume-marker";
+
+/// Failed check in the reply to a change of a store's address. It names the mounts that have not followed.
+pub const MOUNTS_FOLLOW_CHECK: &str = "mounts-follow";
+
+/// Which credentials an operator asks for, for the mounts of a new store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MountKeys {
+    /// Those of the whole store.
+    Whole,
+    /// Per-volume credentials from this STS.
+    Sts(StoreSts),
+}
 
 /// Kind of an object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +40,7 @@ pub enum StoreKind {
 pub struct StoreRecord {
     /// Number.
     pub id: StoreId,
-    /// Unique name for people, same alphabet as volume names.
+    /// Unique human-readable name, in the same alphabet as volume names.
     pub name: String,
     /// Kind.
     pub kind: StoreKind,
@@ -46,6 +64,8 @@ pub struct StoreRecord {
 const OWN_PART: &str = "fusefs-volume-";
 /// Directory below a store's prefix that holds catalogs and images.
 pub const META_DIR: &str = "fusefs-meta";
+/// Key of the object by which a cluster shows that it still runs, below a store's prefix.
+pub const OWNER_NOTE: &str = "fusefs-meta/owner";
 
 /// Last part of the prefix of a volume that has one of its own.
 fn own_part(volume: VolumeId) -> String {
@@ -83,6 +103,24 @@ impl StoreRecord {
         StoreRecord { prefix: prefix.to_owned(), ..self.clone() }
     }
 
+    /// The record of a volume whose marker this cluster has written.
+    pub fn with_marker(mut self, cluster: ClusterId) -> StoreRecord {
+        let detail = cluster.to_string();
+        self.probe.push(ProbeCheck { name: VOLUME_MARKER.into(), ok: true, required: false, detail, fault: None });
+        self
+    }
+
+    /// The cluster that the marker beside the volume's objects must name. None: it may have no marker.
+    pub fn marker(&self) -> Option<ClusterId> {
+        self.probe.iter().find(|check| check.name == VOLUME_MARKER)?.detail.parse().ok()
+    }
+
+    /// Changes when uploads must go to another address, or check another marker. It is never empty.
+    pub fn upload_tag(&self) -> String {
+        let marker = self.marker().map(|cluster| cluster.to_string()).unwrap_or_default();
+        format!("{} {} {marker}", self.endpoint, self.path_style)
+    }
+
     /// Whether it is S3 of AWS: without an endpoint, or at a regional, FIPS, dual-stack or VPC address.
     pub fn is_aws(&self) -> bool {
         let authority = self.endpoint.split_once("://").map_or("", |(_, authority)| authority);
@@ -91,6 +129,27 @@ impl StoreRecord {
         let is_s3 = host.split('.').any(|label| label == "s3" || label.starts_with("s3-")) && !host.contains(".elb.");
         let is_amazon = [".amazonaws.com", ".amazonaws.com.cn"].iter().any(|domain| host.ends_with(domain));
         self.kind == StoreKind::S3 && (self.endpoint.is_empty() || is_s3 && is_amazon)
+    }
+
+    /// The record of a request. With None, the masters try the store's own STS.
+    pub fn asking_for_keys(mut self, keys: Option<&MountKeys>) -> StoreRecord {
+        self.probe.retain(|check| check.name != ASKED_KEYS);
+        self.probe.extend(keys.map(|keys| {
+            let detail = match keys {
+                MountKeys::Whole => String::new(),
+                MountKeys::Sts(sts) => format!("{} {}", sts.endpoint, sts.role),
+            };
+            ProbeCheck { name: ASKED_KEYS.into(), ok: true, required: false, detail, fault: None }
+        }));
+        self
+    }
+
+    /// What [`StoreRecord::asking_for_keys`] was given.
+    pub fn asked_keys(&self) -> Option<MountKeys> {
+        let asked = self.probe.iter().find(|check| check.name == ASKED_KEYS)?;
+        Some(asked.detail.split_once(' ').map_or(MountKeys::Whole, |(endpoint, role)| {
+            MountKeys::Sts(StoreSts { endpoint: endpoint.to_owned(), role: role.to_owned() })
+        }))
     }
 
     /// Whether mounts get keys that open only the objects of their volume, as far as the last probe says.
@@ -136,6 +195,8 @@ pub struct ProbeCheck {
     pub required: bool,
     /// Detail or reason.
     pub detail: String,
+    /// How the store has failed it. Only a fresh result has this: the masters do not store it.
+    pub fault: Option<crate::StoreFault>,
 }
 
 /// Secret part of a store, sent in session grants only.

@@ -1,4 +1,4 @@
-//! Access tokens as people ask for them and see them.
+//! Access tokens as users request and see them.
 
 use crate::auth::{AccessClaim, AccessRole};
 
@@ -7,7 +7,7 @@ use crate::auth::{AccessClaim, AccessRole};
 pub struct AccessSpec {
     /// Role.
     pub role: AccessRole,
-    /// Whom it is for, for people.
+    /// A human-readable note on whom it is for.
     pub note: String,
     /// With the role of a volume: its name.
     pub volume: String,

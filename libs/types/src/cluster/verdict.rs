@@ -2,25 +2,23 @@
 //! Its tests are beside the command: `cli/src/cmd/verdict_tests.rs`.
 
 use super::{ClusterInfo, VolumeRecord};
-use crate::problems::{FILES_WAIT, OPERATIONS_WAIT, lasting};
+use crate::problems::{LEADERLESS, OPERATIONS_WAIT, lasting};
 
 /// Volumes that the sentence names; the others are counted.
 const NAMES_MAX: usize = 3;
-/// [`FILES_WAIT`] in the words of masters up to that release.
-const FILES_WAIT_OF_9895F1CD: &str = "its files wait";
 
 /// How the cluster is, in a word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// There is nothing to do.
     Well,
-    /// Applications go on, and people should read why this is not [`Condition::Well`].
+    /// Applications go on, and operators should read why this is not [`Condition::Well`].
     Weaker,
     /// Applications wait.
     Waiting,
 }
 
-/// The answer.
+/// The verdict on the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
     /// In a word, for programs.
@@ -39,12 +37,7 @@ impl ClusterInfo {
         let stopped = volumes(|v| v.missing > 0 && v.replicas.saturating_sub(v.missing) <= v.replicas / 2);
         let weaker = volumes(|v| v.missing > 0);
         let single = volumes(|v| v.replicas == 1);
-        let waits = |v: &&VolumeRecord| {
-            let of = format!("volume {}: ", v.name);
-            self.problems
-                .iter()
-                .any(|p| p.starts_with(&of) && (p.contains(FILES_WAIT) || p.contains(FILES_WAIT_OF_9895F1CD)))
-        };
+        let waits = |v: &&VolumeRecord| self.problems.iter().any(|p| p.key == LEADERLESS && p.subject == v.name);
         let unled: Vec<&str> = self.volumes.iter().filter(waits).map(|v| v.name.as_str()).collect();
         let (condition, data) = if !stopped.is_empty() {
             (

@@ -97,3 +97,9 @@ pub struct RemoveXattr {
     /// Full name.
     pub name: Bytes,
 }
+
+/// Bytes that an extended attribute counts against quotas. Access control lists are short and are inherited by new
+/// inodes, so they count as a part of the inode.
+pub fn xattr_charge(name: &[u8], value_len: usize) -> u64 {
+    if crate::acl::AclKind::of(name).is_some() { 0 } else { (name.len() + value_len) as u64 }
+}

@@ -3,9 +3,6 @@
 use crate::{Extent, Ino, Mode, Time};
 use bytes::Bytes;
 
-/// Feature level of a partition from which on its commits may set attributes.
-pub const SET_ON_COMMIT_LEVEL: u32 = 6;
-
 /// Bytes or references that a commit adds to a file. They are in the client's journal, too, whose format is in
 /// `libs/data-path/src/journal/format.rs`.
 /// Moving extents or shrinking a file needs an operation, not a piece.
@@ -39,7 +36,7 @@ pub struct Replaced<T> {
 }
 
 impl<T: PartialEq> Replaced<T> {
-    /// What the value is when the partition hears of this. `newer`: the inode has changed since. If another client has
+    /// The value after the partition has received this. `newer`: the inode has changed since. If another client has
     /// set the value meanwhile, its value stays.
     pub fn over(self, present: T, newer: bool) -> T {
         if newer && present != self.from { present } else { self.to }
@@ -83,7 +80,7 @@ pub struct CommitFile {
     /// Inode.
     pub ino: Ino,
     /// `trunc_seq` seen when the bytes were written; pieces older than the inode's are clipped to the smallest size
-    /// since (PROTOCOL 36). From [`super::TRUNCATION_STAMP_LEVEL`] on, it may be the time at which they were written.
+    /// since (PROTOCOL 36). It may also be the time at which they were written.
     pub trunc_seq: u64,
     /// Pieces, later ones on top.
     pub pieces: Vec<Piece>,
@@ -93,7 +90,7 @@ pub struct CommitFile {
     pub grow_to: u64,
     /// Clear set-uid/set-gid (a write by a non-owner without privilege).
     pub kill_priv: bool,
-    /// What was set behind these bytes. From feature level [`SET_ON_COMMIT_LEVEL`] on.
+    /// What was set behind these bytes.
     pub set: Option<SetOnCommit>,
 }
 
@@ -113,10 +110,10 @@ pub struct Append {
     pub pieces: Vec<Piece>,
     /// Bytes appended.
     pub len: u64,
-    /// The application was answered when the bytes were in the client's journal. So they are as those of a commit: not
-    /// refused for want of room or because the file is immutable by now, and the next fields count, from feature level
-    /// 5 on.
-    pub answered: bool,
+    /// The write was acknowledged to the application when the bytes were in the client's journal. So they are treated
+    /// as those of a commit: they are not refused for lack of room or because the file is immutable by now, and the
+    /// next fields count, from feature level 5 on.
+    pub acknowledged: bool,
     /// As in [`CommitFile`].
     pub mtime: Option<Time>,
     /// Nothing is appended if the file was truncated to nothing after this `trunc_seq`: that came after the bytes.
@@ -128,7 +125,7 @@ pub struct Append {
 impl Append {
     /// An append whose application waits for the partition.
     pub fn new(ino: Ino, pieces: Vec<Piece>, len: u64) -> Append {
-        Append { ino, pieces, len, answered: false, mtime: None, trunc_seq: 0, kill_priv: false }
+        Append { ino, pieces, len, acknowledged: false, mtime: None, trunc_seq: 0, kill_priv: false }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Operations on imported files. They need [`crate::external::IMPORT_LEVEL`].
+//! Operations on imported files.
 
 use super::Unlink;
 use crate::{

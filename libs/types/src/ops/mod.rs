@@ -15,7 +15,7 @@ mod replies;
 
 pub use crate::{
     envelope::*,
-    lock::{HeldLock, LockAsk, LockHolder, LockOp, LockOwner, LockSpace, SetLock, WaitingCall},
+    lock::{HeldLock, LockAsk, LockHolder, LockOp, LockOwner, LockSpace, MemoryUse, SetLock, WaitingCall},
     space::PartitionUsage,
 };
 pub use attrs::*;
@@ -34,7 +34,7 @@ use read_lease::ReadLeaseRequest;
 ///
 /// A `Write` begins with the tag under which partitions store it: never change one, never give it again. Then come:
 /// - `name` for logs and metrics;
-/// - `key`, whose owner executes (or coordinates) a `Write` and answers a `Read`. Where it is missing, the client names
+/// - `key`, whose owner executes (or coordinates) a `Write` and serves a `Read`. Where it is missing, the client names
 ///   the partition;
 /// - `creates_file`: when it makes a file that its caller then has open. Missing = never;
 /// - `fields` of a `Read`. A `Write` has a struct of its own name, with its contract.
@@ -72,7 +72,7 @@ macro_rules! operations {
                 /// fallocate
                 17 Reserve { name: "reserve", key: |x| x.ino }
                 /// give a removed name back, or up
-                23 Recall { name: "recall", key: |x| x.to.as_ref().map_or(x.id.ino, |(dir, _)| *dir) }
+                23 Untrash { name: "recall", key: |x| x.to.as_ref().map_or(x.id.ino, |(dir, _)| *dir) }
                 /// access times that reading has changed
                 35 SetAtimes { name: "setatimes", key: |x| x.times.first().map_or(Ino(0), |t| t.ino) }
                 /// have the names in a directory for oneself
@@ -85,7 +85,7 @@ macro_rules! operations {
                 61 QueueCopy { name: "queuecopy", key: |x| x.inos.first().copied().unwrap_or(Ino(0)) }
             }
             Read {
-                /// Name in a directory. NotFound is a cacheable negative answer; it still carries the directory's
+                /// Name in a directory. NotFound is a cacheable negative reply; it still carries the directory's
                 /// attributes.
                 Lookup { name: "lookup", key: parent, fields: {
                     /// Directory.
@@ -94,6 +94,13 @@ macro_rules! operations {
                     name: Name,
                     /// The session wants a lease on the names of the directory (PROTOCOL 53).
                     lease: bool,
+                } }
+                /// Takes or renews leases on entries of directories and symbolic links (PROTOCOL 57).
+                LeaseEntries { name: "leaseentries", key: ino, fields: {
+                    /// An inode of the partition that has their parents.
+                    ino: Ino,
+                    /// Parent, name and inode of each, at most LEASED_ENTRIES_PER_MOUNT.
+                    entries: Vec<(Ino, Name, Ino)>,
                 } }
                 /// Attributes.
                 GetAttr { name: "getattr", key: ino, fields: {
@@ -107,7 +114,8 @@ macro_rules! operations {
                     /// Others, 1 to GETATTR_ALSO_MAX. Those that are not here or not decided are left out.
                     also: Vec<Ino>,
                 } }
-                /// Open: attributes, and the session is remembered in leader memory as a holder (PROTOCOL 22).
+                /// Open: returns attributes, and the leader notes in memory that the session has the inode open
+                /// (PROTOCOL 22).
                 Open { name: "open", key: ino, fields: {
                     /// Inode.
                     ino: Ino,
@@ -117,12 +125,12 @@ macro_rules! operations {
                     /// the name is gone or names another inode. If the directory is `ino` itself, this opens the inode
                     /// that has the name now, in whatever partition; earlier versions reply NotFound.
                     name: Option<(Ino, Name)>,
-                    /// The client will read: a file is answered with its first extents ([`ReadReply::Extents`]) unless
-                    /// it is of this version still, whose extents the client has. Hlc(0) = it has none.
+                    /// The client will read: the reply for a file has its first extents ([`ReadReply::Extents`]) unless
+                    /// the file is still of this version, whose extents the client has. Hlc(0) = it has none.
                     beyond: Option<Hlc>,
                 } }
-                /// Files whose last handle this session has closed, reported now and then: the leader forgets the
-                /// session as their holder. `Envelope::acks` may go along.
+                /// Files whose last handle this session has closed, reported now and then: the leader forgets that the
+                /// session has them open. `Envelope::acks` may go along.
                 Close { name: "close", fields: {
                     /// Inodes.
                     inos: Vec<Ino>,
@@ -169,7 +177,7 @@ macro_rules! operations {
                     /// Inline ones come with their bytes.
                     data: bool,
                 } }
-                /// F_GETLK: a lock that `owner` of this session would have to wait for. A waiting call also hears of
+                /// F_GETLK: a lock that `owner` of this session would have to wait for. A waiting call also learns of
                 /// calls that come before it. Deadlock: it waits for itself.
                 GetLock { name: "getlock", key: ino, fields: {
                     /// Inode.
@@ -256,7 +264,7 @@ macro_rules! enums {
         )* }
         Read { $(
             $(#[$about:meta])*
-            $question:ident {
+            $query:ident {
                 name: $asked:literal $(, key: $by:ident)?
                 $(, fields: { $($(#[$what:meta])* $field:ident: $type:ty,)* })?
             }
@@ -291,17 +299,17 @@ macro_rules! enums {
             }
         }
 
-        /// A question to a partition's leader: linearizable (ReadIndex), never in the log.
+        /// A query to a partition's leader: linearizable (ReadIndex), never in the log.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Read {
-            $($(#[$about])* $question $({ $($(#[$what])* $field: $type,)* })?,)*
+            $($(#[$about])* $query $({ $($(#[$what])* $field: $type,)* })?,)*
         }
 
         impl Read {
-            /// Key whose owner answers; inode 0 where the client names the partition.
+            /// Key whose owner serves the read; inode 0 where the client names the partition.
             pub fn route(&self) -> RangeKey {
                 match self {
-                    $($(Read::$question { $by, .. } => *$by,)?)*
+                    $($(Read::$query { $by, .. } => *$by,)?)*
                     _ => Ino(0),
                 }
                 .into()
@@ -309,7 +317,7 @@ macro_rules! enums {
             /// Name for logs and metrics.
             pub fn name(&self) -> &'static str {
                 match self {
-                    $(Read::$question { .. } => $asked,)*
+                    $(Read::$query { .. } => $asked,)*
                 }
             }
         }

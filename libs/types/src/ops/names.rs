@@ -43,7 +43,7 @@ pub struct Create {
 }
 
 /// open(2) with O_TMPFILE: a file without a name, held open by the caller, which may get its first name by link.
-/// Answered like a create.
+/// The reply is like that of a create.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tmpfile {
     /// Directory whose partition it is born in; its set-gid bit and project count.
@@ -126,12 +126,12 @@ pub struct Rename {
 }
 
 /// What becomes of a removed name that the trash keeps. 1 RPC, 1 commit; a transaction when another partition has the
-/// inode. Answered like a link, or with the attributes of what is given up. Errors: NotFound (the trash does not have
-/// it any more), NotPermitted (another user's, or its flags forbid it), Exists, NotDirectory, NoSpace, TooManyLinks,
-/// CrossDevice (it has names in another tree with a quota), NotSupported (a metanode of an earlier version has a
-/// replica).
+/// inode. The reply is like that of a link, or has the attributes of what is given up. Errors: NotFound (the trash does
+/// not have it any more), NotPermitted (another user's, or its flags forbid it), Exists, NotDirectory, NoSpace,
+/// TooManyLinks, CrossDevice (it has names in another tree with a quota), NotSupported (a metanode of an earlier
+/// version has a replica).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recall {
+pub struct Untrash {
     /// The removed name.
     pub id: RemovedId,
     /// User who asks: the owner of the inode, or 0.
@@ -140,18 +140,12 @@ pub struct Recall {
     pub to: Option<(Ino, Name)>,
 }
 
-/// Feature level of a partition from which on it can give delegations.
-pub const DELEGATION_LEVEL: u32 = 7;
-
-/// Feature level of a partition from which on it merges the late operations of a revoked delegate by name.
-pub const MERGE_LEVEL: u32 = 10;
-
-/// The session wants to change the names in a directory alone, and to answer that by itself
-/// (`docs/design/delegations.md`). Reply: [`Delegated`](super::Delegated). From feature level [`DELEGATION_LEVEL`]
-/// on. Errors: NotFound, NotDirectory, Conflict (another session has the directory), NotSupported and NoSpace (the
-/// client goes on without a delegation), DelegationLost (so it does until it has sent all that it has answered: the
-/// delegation that it knows has ended, or the answer is a late one). The client reads the names behind the grant,
-/// unless the version of the directory says that there never was any.
+/// The session wants to change the names in a directory alone, and to acknowledge the changes locally
+/// (`docs/design/delegations.md`). Reply: [`Delegated`](super::Delegated). Errors: NotFound, NotDirectory, Conflict
+/// (another session has the directory), NotSupported and NoSpace (the client goes on without a delegation),
+/// DelegationLost (it goes on without one until it has sent all its write-behind operations: the delegation that it
+/// knows has ended, or the reply is a late one). The client reads the names after the grant, unless the version of the
+/// directory says that there never was any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delegate {
     /// Directory.
@@ -161,12 +155,9 @@ pub struct Delegate {
     pub known: u64,
 }
 
-/// Feature level of a partition from which on it takes [`DelegateEmpty`].
-pub const DELEGATE_EMPTY_LEVEL: u32 = 9;
-
 /// The session asks ahead of need for directories that it may soon remove. It gets those that are in this partition,
 /// have no name and no default access control list, and are free; the partition calls none back for it. Reply:
-/// [`DelegatedEmpty`](super::WriteReply::DelegatedEmpty). From feature level [`DELEGATE_EMPTY_LEVEL`] on. Errors:
+/// [`DelegatedEmpty`](super::WriteReply::DelegatedEmpty). Errors:
 /// NotSupported, NoSpace, DelegationLost (as for [`Delegate`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DelegateEmpty {

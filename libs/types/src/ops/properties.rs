@@ -4,34 +4,21 @@
 //! No match has a wildcard: a new operation does not compile until each property is decided for it.
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
-use super::{
-    Append, Commit, CommitFile, Create, DELEGATE_EMPTY_LEVEL, DELEGATION_LEVEL, NewNode, Piece, Rename, RenameMode,
-    SET_ON_COMMIT_LEVEL, Unlink, Write,
-};
-use crate::{Hlc, Ino, Name, external::IMPORT_LEVEL, limits, trash::TRASH_LEVEL};
+use super::{Append, Commit, CommitFile, Create, NewNode, Piece, Rename, RenameMode, Unlink, Write};
+use crate::{Hlc, Ino, Name, limits};
 
 /// Newest feature level of partitions that this binary executes. Clients send it in every envelope. The masters' log
 /// has separate levels, in `cluster-state`.
-pub const FEATURE_LEVEL: u32 = 16;
-/// Feature level from which a partition exchanges names across partitions, and leaves whiteouts.
-pub const EXCHANGE_LEVEL: u32 = 4;
-/// Feature level from which a partition has access control lists and the flags of chattr(1).
-pub const ACL_LEVEL: u32 = 5;
-/// Feature level from which a partition accepts [`Write::SetAtimes`].
-pub const ATIMES_LEVEL: u32 = 5;
-/// Feature level from which a partition accepts [`Write::CopyRange`].
-pub const COPY_LEVEL: u32 = 5;
-/// Feature level from which a partition accepts [`Write::Reserve`].
-pub const RESERVE_LEVEL: u32 = 8;
-/// Feature level from which a partition accepts [staged](Write::is_staged) data, and packs merge adjacent extents.
-pub const STAGING_LEVEL: u32 = 12;
-/// Feature level from which inodes of any kind are created in another partition than their name, and stored replies are
-/// bounded in bytes.
-pub const GROWTH_LEVEL: u32 = 13;
-/// Feature level from which a partition fences a session completely before its end, and a merge spares more.
-pub const EVICTION_LEVEL: u32 = 14;
-/// Feature level from which a truncation sets `trunc_seq` to its time, so that a commit can name a time, too.
-pub const TRUNCATION_STAMP_LEVEL: u32 = 16;
+pub const FEATURE_LEVEL: u32 = 17;
+/// The feature level of release b7cace5d, the oldest that can be part of a cluster. A leader raises its partition to it
+/// before it serves.
+pub const FLOOR_LEVEL: u32 = 16;
+/// From this level on, every replica knows [`Read::LeaseEntries`](super::Read::LeaseEntries).
+pub const ENTRY_LEASE_LEVEL: u32 = 17;
+/// Feature level from which a partition acts on [`super::SetLock::memory`]. Below it, every replica ignores that field.
+pub const SHARED_MEMORY_LEVEL: u32 = 17;
+/// Feature level from which extended attributes count as used space, and are limited for each inode.
+pub const XATTR_CHARGE_LEVEL: u32 = 17;
 
 /// Whether a mutation grows a partition's state, which decides its fate on a metanode that is short of memory or disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,24 +72,6 @@ impl Write {
     /// ignore, needs a new [`FEATURE_LEVEL`].
     pub fn level(&self) -> u32 {
         match self {
-            Write::Commit(_) | Write::Append(_) if self.is_staged() => STAGING_LEVEL,
-            Write::Create(Create { node: NewNode::External(_), .. }) | Write::Supersede(_) | Write::QueueCopy(_) => {
-                IMPORT_LEVEL
-            }
-            Write::Recall(_) => TRASH_LEVEL,
-            Write::Rename(x) => match x.mode {
-                RenameMode::Whiteout { .. } => EXCHANGE_LEVEL,
-                // An exchange across partitions is not held back: below its level every replica refuses it when it
-                // applies the command, whatever its version.
-                RenameMode::Replace | RenameMode::NoReplace | RenameMode::Exchange => 1,
-            },
-            Write::SetAttr(x) if x.flags.is_some() => ACL_LEVEL,
-            Write::Commit(x) if x.files.iter().any(|f| f.set.is_some()) => SET_ON_COMMIT_LEVEL,
-            Write::SetAtimes(_) => ATIMES_LEVEL,
-            Write::CopyRange(_) => COPY_LEVEL,
-            Write::Reserve(_) => RESERVE_LEVEL,
-            Write::Delegate(_) => DELEGATION_LEVEL,
-            Write::DelegateEmpty(_) => DELEGATE_EMPTY_LEVEL,
             Write::Create(_)
             | Write::Link(_)
             | Write::Unlink(_)
@@ -112,7 +81,16 @@ impl Write {
             | Write::SetXattr(_)
             | Write::RemoveXattr(_)
             | Write::SetLock(_)
-            | Write::Tmpfile(_) => 1,
+            | Write::Tmpfile(_)
+            | Write::Rename(_)
+            | Write::Untrash(_)
+            | Write::SetAtimes(_)
+            | Write::CopyRange(_)
+            | Write::Reserve(_)
+            | Write::Delegate(_)
+            | Write::DelegateEmpty(_)
+            | Write::Supersede(_)
+            | Write::QueueCopy(_) => FLOOR_LEVEL,
         }
     }
 
@@ -139,7 +117,7 @@ impl Write {
         match self {
             Write::Commit(x) if x.files.iter().flat_map(|f| &f.pieces).all(is_hole) => StateGrowth::Negligible,
             Write::Commit(_) => StateGrowth::Acknowledged,
-            Write::Append(x) if x.answered => StateGrowth::Acknowledged,
+            Write::Append(x) if x.acknowledged => StateGrowth::Acknowledged,
             Write::Rename(x) if matches!(x.mode, RenameMode::Whiteout { .. }) => StateGrowth::Refusable,
             Write::Create(_)
             | Write::Tmpfile(_)
@@ -158,7 +136,7 @@ impl Write {
             | Write::RemoveXattr(_)
             | Write::SetLock(_)
             | Write::Supersede(_)
-            | Write::Recall(_) => StateGrowth::Negligible,
+            | Write::Untrash(_) => StateGrowth::Negligible,
         }
     }
 
@@ -182,7 +160,7 @@ impl Write {
             | Write::Tmpfile(_)
             | Write::CopyRange(_)
             | Write::Reserve(_)
-            | Write::Recall(_)
+            | Write::Untrash(_)
             | Write::Delegate(_)
             | Write::Supersede(_)
             | Write::QueueCopy(_)
@@ -213,7 +191,7 @@ impl Write {
             Write::Append(x) => used_if(x.pieces.iter().all(is_inline)),
             Write::SetLock(_)
             | Write::Tmpfile(_)
-            | Write::Recall(_)
+            | Write::Untrash(_)
             | Write::SetAtimes(_)
             | Write::CopyRange(_)
             | Write::Reserve(_)
@@ -227,7 +205,7 @@ impl Write {
         match self {
             Write::Create(x) => WriteEffect::AddsName(x.parent),
             Write::Link(x) => WriteEffect::AddsName(x.parent),
-            Write::Recall(x) => x.to.as_ref().map_or(WriteEffect::Other, |(dir, _)| WriteEffect::AddsName(*dir)),
+            Write::Untrash(x) => x.to.as_ref().map_or(WriteEffect::Other, |(dir, _)| WriteEffect::AddsName(*dir)),
             Write::Unlink(x) => WriteEffect::RemovesName(x),
             Write::Supersede(x) => WriteEffect::RemovesName(&x.entry),
             Write::QueueCopy(_) => WriteEffect::Other,
@@ -262,7 +240,7 @@ impl Write {
             Write::Supersede(x) => vec![x.ino],
             Write::QueueCopy(x) => x.inos.clone(),
             Write::SetAtimes(x) => x.times.iter().map(|time| time.ino).collect(),
-            Write::Recall(x) => vec![x.id.ino],
+            Write::Untrash(x) => vec![x.id.ino],
             Write::Create(_) | Write::Unlink(_) | Write::Rename(_) | Write::Delegate(_) | Write::DelegateEmpty(_) => {
                 Vec::new()
             }
@@ -367,11 +345,11 @@ mod tests {
             (Write::Delegate(Delegate { dir: Ino(5), known: 0 }), [&[], &[5], &[5]]),
             (Write::DelegateEmpty(DelegateEmpty { dirs: vec![Ino(6), Ino(7)], known: 1 }), [&[], &[6, 7], &[]]),
         ];
-        for (write, [changed, leased, recalled]) in cases {
+        for (write, [changed, leased, untrashed]) in cases {
             let effect = write.effect();
             assert_eq!(numbers(effect.directories()), changed, "{write:?}");
             assert_eq!(numbers(effect.leased_directories()), leased, "{write:?}");
-            assert_eq!(numbers(effect.recalled_inodes()), recalled, "{write:?}");
+            assert_eq!(numbers(effect.recalled_inodes()), untrashed, "{write:?}");
         }
     }
 

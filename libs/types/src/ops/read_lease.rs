@@ -72,7 +72,7 @@ pub struct NarrowScope {
 }
 
 impl Read {
-    /// Whether a client may answer it from its cache under a read lease.
+    /// Whether a client may serve it from its cache under a read lease.
     pub fn is_leasable(&self) -> bool {
         match self {
             Read::Open { ino, write, name, .. } => !write && name.as_ref().is_none_or(|(dir, _)| dir != ino),

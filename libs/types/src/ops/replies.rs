@@ -1,4 +1,4 @@
-//! What a partition answers.
+//! The replies of a partition.
 
 use super::read_lease::{ChangePosition, InodeChange, NarrowScope};
 use crate::{
@@ -11,10 +11,10 @@ use crate::{
 };
 use bytes::Bytes;
 
-/// Link count of a file in [`WriteReply::Unlinked`] if a client has answered that knows the file by its name only.
+/// Link count of a file in [`WriteReply::Unlinked`] if the reply comes from a client that knows only the file's name.
 pub const NLINK_UNKNOWN: u32 = u32::MAX;
 
-/// Stored and sent answer of a mutation.
+/// The reply to a mutation, as it is stored and sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteReply {
     /// create: the inode; `existed` when a non-exclusive create found it. `parent` = attributes of the directory after
@@ -128,9 +128,9 @@ pub struct Delegated {
     pub depth: u8,
     /// Number of the delegation, never 0.
     pub delegation: u64,
-    /// Highest place of an answered operation that the partition has applied.
-    pub mark: u64,
-    /// Feature level at which the client answers, as long as the delegation lives.
+    /// Highest sequence number of a write-behind operation that the partition has applied.
+    pub watermark: u64,
+    /// Feature level at which the client executes write-behind operations, as long as the delegation lives.
     /// It makes the results equal across versions.
     pub level: u32,
     /// Inode numbers that only this delegation gives to new inodes, `[next, end)`.
@@ -152,7 +152,7 @@ pub struct DirEntry {
     pub attr: Option<Attr>,
 }
 
-/// Answer of a [`Read`].
+/// Reply to a [`Read`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadReply {
     /// lookup: `ino` None = no such name. `attr` is None when the inode lives in another partition (ask there).
@@ -163,13 +163,20 @@ pub enum ReadReply {
         attr: Option<Attr>,
         /// Attributes of the directory.
         parent: Attr,
-        /// For so many milliseconds from when the question was sent, no other session changes a name in the directory.
+        /// For so many milliseconds from when the query was sent, no other session changes a name in the directory.
         /// 0 = no lease was granted.
+        lease_ms: u32,
+    },
+    /// leaseentries
+    EntryLeases {
+        /// For each entry: it exists, and no other session changes it during the lease.
+        granted: Vec<bool>,
+        /// The length of the lease, from when the request was sent.
         lease_ms: u32,
     },
     /// getattr, open ([`Read::Open`](super::Read::Open) may ask for more)
     Attr(Attr),
-    /// getattrs; metanodes of earlier versions answer with [`ReadReply::Attr`].
+    /// getattrs; metanodes of earlier versions reply with [`ReadReply::Attr`].
     Attrs {
         /// Attributes of the inode.
         attr: Attr,
@@ -194,7 +201,7 @@ pub enum ReadReply {
     /// listxattr
     XattrNames(Vec<Bytes>),
     /// extents in file order; inline bytes by position in `extents` (empty for others). `end` = offset up to which the
-    /// answer is complete: at most EXTENTS_REPLY_MAX extents and INLINE_REPLY_BYTES_MAX inline bytes go into one. Holes
+    /// reply is complete: at most EXTENTS_REPLY_MAX extents and INLINE_REPLY_BYTES_MAX inline bytes go into one. Holes
     /// are what no extent covers.
     Extents {
         /// Attributes at the same instant.
@@ -210,7 +217,7 @@ pub enum ReadReply {
     Lock {
         /// None = nothing is in the way.
         held: Option<HeldLock>,
-        /// For the next question of the same call ([`LockAsk::Waits`](crate::lock::LockAsk::Waits)), else 0.
+        /// For the next query of the same call ([`LockAsk::Waits`](crate::lock::LockAsk::Waits)), else 0.
         ticket: u64,
     },
     /// listlocks, by owner and offset

@@ -161,8 +161,7 @@ function mounts(data) {
   const calm = (m) => (m.ending ? "ending" : m.leased ? "active" : "unresponsive for " + lasting(m.silent_ms));
   const row = (m) => [m.client, m.volume, m.faults.length ? [m.faults.map(waits).join("; "), "odd"] : calm(m)];
   table("mounts", data.mounts.map(row));
-  const none = data.history ? "No volume is mounted." : "The leading master runs an earlier version, which does not tell.";
-  note("mounts-note", rest(data.all.mounts, data.mounts.length, none));
+  note("mounts-note", rest(data.all.mounts, data.mounts.length, "No volume is mounted."));
 }
 
 function moves(data) {

@@ -7,7 +7,7 @@ use crate::{
 use fusefs_types::{
     FamilyId, FsError, FsResult, Hlc, StoreId,
     backup::{
-        BackedVolume, BackupSchedule, BackupState, DeletePermit, PointNeeds, PointStatus, RestoreOrder, VolumeBackups,
+        BackedVolume, BackupSchedule, BackupState, DeletePermit, PointNeeds, PointStatus, RestoreRequest, VolumeBackups,
     },
     cluster::point_call::{PointCall, PointPin, RestoreChoice, Undeletion},
 };
@@ -24,9 +24,9 @@ pub(super) fn set_backup(volume: &str, every_s: Option<u64>, keep_s: Option<u64>
     pb::SetBackup { volume: volume.to_owned(), every_s, keep_s }
 }
 
-pub(super) fn restore_order(r: &RestoreOrder) -> pb::RestoreOrder {
+pub(super) fn restore_request(r: &RestoreRequest) -> pb::RestoreRequest {
     let chosen = |(volume, point): &(String, u64)| pb::ChosenPoint { volume: volume.clone(), point: *point };
-    pb::RestoreOrder {
+    pb::RestoreRequest {
         store: Some(store_record(&r.store)),
         dry_run: r.dry_run,
         force: r.force,
@@ -35,8 +35,8 @@ pub(super) fn restore_order(r: &RestoreOrder) -> pb::RestoreOrder {
     }
 }
 
-pub(super) fn from_restore_order(r: pb::RestoreOrder) -> FsResult<RestoreOrder> {
-    Ok(RestoreOrder {
+pub(super) fn from_restore_request(r: pb::RestoreRequest) -> FsResult<RestoreRequest> {
+    Ok(RestoreRequest {
         store: from_store_record(need(r.store)?)?,
         dry_run: r.dry_run,
         force: r.force,
@@ -64,9 +64,9 @@ pub(super) fn point_call(call: &PointCall) -> pb::PointCall {
         PointCall::Report(family, points, catalog) => {
             Call::Report(pb::DamageReport { family: family.0, points, catalog })
         }
-        PointCall::Restore(order, RestoreChoice { volumes, except, generation }) => {
+        PointCall::Restore(request, RestoreChoice { volumes, except, generation }) => {
             let except = except.iter().map(|id| id.0).collect();
-            Call::Restore(pb::ChosenRestore { order: Some(restore_order(&order)), volumes, except, generation })
+            Call::Restore(pb::ChosenRestore { request: Some(restore_request(&request)), volumes, except, generation })
         }
     };
     pb::PointCall { call: Some(call) }
@@ -94,7 +94,7 @@ pub(super) fn from_point_call(call: pb::PointCall) -> FsResult<PointCall> {
         Call::Restore(r) => {
             let except = r.except.into_iter().map(FamilyId).collect();
             let choice = RestoreChoice { volumes: texts(r.volumes)?, except, generation: r.generation };
-            PointCall::Restore(from_restore_order(need(r.order)?)?, choice)
+            PointCall::Restore(from_restore_request(need(r.request)?)?, choice)
         }
     })
 }

@@ -1,11 +1,11 @@
-//! Answers that may be longer than a message: lists, in parts. A part is an answer of its own with some of the items,
+//! Replies that may be longer than a message: lists, in parts. A part is a reply of its own with some of the items,
 //! so that joining parts is what protobuf calls merging.
 
 use super::response;
 use crate::master::v1::{self as pb, master_client::MasterClient, master_response::Reply};
 use fusefs_types::cluster::{MasterRefusal, MasterReply};
 use prost::Message;
-use tonic::{Code, Request, Status, Streaming, transport::Channel};
+use tonic::{Request, Status, Streaming, transport::Channel};
 
 /// Bytes of a part, besides its last item.
 const PART_BYTES: usize = 1 << 20;
@@ -61,6 +61,8 @@ fn split(reply: Reply) -> Vec<Reply> {
             parts.extend(volumes.into_iter().map(|volumes| pb::ClusterInfo { volumes, ..part() }));
             let problems = cut(std::mem::take(&mut i.problems), String::len);
             parts.extend(problems.into_iter().map(|problems| pb::ClusterInfo { problems, ..part() }));
+            let kinds = cut(std::mem::take(&mut i.problem_kinds), Message::encoded_len);
+            parts.extend(kinds.into_iter().map(|problem_kinds| pb::ClusterInfo { problem_kinds, ..part() }));
             let faults = cut(std::mem::take(&mut i.faults), Message::encoded_len);
             parts.extend(faults.into_iter().map(|faults| pb::ClusterInfo { faults, ..part() }));
             let removals = cut(std::mem::take(&mut i.removals), Message::encoded_len);
@@ -73,7 +75,7 @@ fn split(reply: Reply) -> Vec<Reply> {
     }
 }
 
-/// An answer to the wire, in parts that each fit into a message; at least one.
+/// A reply to the wire, in parts that each fit into a message; at least one.
 pub fn responses(result: &Result<MasterReply, MasterRefusal>) -> Vec<pb::MasterResponse> {
     let whole = response(result);
     if whole.encoded_len() <= PART_BYTES {
@@ -83,7 +85,7 @@ pub fn responses(result: &Result<MasterReply, MasterRefusal>) -> Vec<pb::MasterR
     whole.reply.map(split).unwrap_or_default().into_iter().map(part).collect()
 }
 
-/// Adds the next part of an answer.
+/// Adds the next part of a reply.
 ///
 /// # Errors
 /// Never for what [`responses`] made.
@@ -91,7 +93,7 @@ pub fn join(all: &mut pb::MasterResponse, part: &pb::MasterResponse) -> Result<(
     all.merge(&part.encode_to_vec()[..])
 }
 
-/// Asks a master. A `long` answer (`CallKind::Long`) comes in parts; masters of older versions send it as one message.
+/// Sends a request to a master. A `long` reply (`CallKind::Long`) comes in parts.
 ///
 /// # Errors
 /// Those of gRPC.
@@ -103,16 +105,10 @@ pub async fn ask(
     if !long {
         return client.call(request).await.map(tonic::Response::into_inner);
     }
-    let (metadata, extensions, message) = request.into_parts();
-    let again = Request::from_parts(metadata.clone(), Default::default(), message.clone());
-    match client.call_long(Request::from_parts(metadata, extensions, message)).await {
-        Ok(parts) => whole(parts.into_inner()).await,
-        Err(e) if e.code() == Code::Unimplemented => client.call(again).await.map(tonic::Response::into_inner),
-        Err(e) => Err(e),
-    }
+    whole(client.call_long(request).await?.into_inner()).await
 }
 
-/// An answer that comes in parts.
+/// Collects a reply that comes in parts.
 ///
 /// # Errors
 /// Those of gRPC.

@@ -1,4 +1,4 @@
-//! The masters themselves: as people see them, and the addresses that each answer names.
+//! The masters themselves: as users see them, and the addresses that each reply names.
 
 use crate::{
     convert::common::{id128, node, text},
@@ -35,13 +35,13 @@ pub fn from_master_member(m: pb::MasterMember) -> FsResult<MasterMember> {
     })
 }
 
-/// An answer that also names the present masters. Of an answer in parts, the first one does.
+/// A reply that also names the present masters. Of a reply in parts, the first part does.
 pub fn naming(mut response: pb::MasterResponse, masters: &[String]) -> pb::MasterResponse {
     response.addresses_of_masters = masters.iter().take(MASTERS_MAX).cloned().collect();
     response
 }
 
-/// The present masters as an answer names them; empty = it names none, or nonsense.
+/// The present masters as a reply names them; empty = it names none, or nonsense.
 pub fn masters_named(response: &pb::MasterResponse) -> Vec<String> {
     let named = &response.addresses_of_masters;
     let sound = named.len() <= MASTERS_MAX && named.iter().all(|addr| !addr.is_empty() && text(addr.clone()).is_ok());

@@ -1,4 +1,4 @@
-//! Partitions, their replicas and their moves, as people see them.
+//! Partitions, their replicas and their moves, as users see them.
 
 use crate::{
     convert::common::{id128, list, node, text},
@@ -113,13 +113,13 @@ pub fn from_partition_status(p: pb::PartitionStatus) -> FsResult<PartitionStatus
     })
 }
 
-/// Most partitions have none, and a heartbeat tells of thousands.
+/// Most partitions have none, and a heartbeat reports thousands.
 pub(super) fn delegations(d: DelegationCounts) -> Option<pb::DelegationCounts> {
-    let DelegationCounts { living, awaited, call_backs, revoked } = d;
-    (d != DelegationCounts::default()).then_some(pb::DelegationCounts { living, awaited, call_backs, revoked })
+    let DelegationCounts { living, awaited, recalls, revoked } = d;
+    (d != DelegationCounts::default()).then_some(pb::DelegationCounts { living, awaited, recalls, revoked })
 }
 
 pub(super) fn from_delegations(d: Option<pb::DelegationCounts>) -> DelegationCounts {
-    let pb::DelegationCounts { living, awaited, call_backs, revoked } = d.unwrap_or_default();
-    DelegationCounts { living, awaited, call_backs, revoked }
+    let pb::DelegationCounts { living, awaited, recalls, revoked } = d.unwrap_or_default();
+    DelegationCounts { living, awaited, recalls, revoked }
 }

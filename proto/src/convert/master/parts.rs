@@ -1,4 +1,4 @@
-//! Conversions of the records inside master calls and answers.
+//! Conversions of the records inside master calls and replies.
 
 use super::{
     super::common::{
@@ -8,13 +8,15 @@ use super::{
     },
     moves::{duty, from_duty, from_move_status, move_status},
 };
+use crate::convert::cause::from_cause;
 use crate::master::v1 as pb;
+use fusefs_types::problems::{FailedJob, Problem};
 use fusefs_types::{
     FsError, FsResult, Ino, NodeId, PartitionId, ReplicaId, SessionId, StoreId, Token, VolumeId,
     cluster::{
         ClusterInfo, DiskSpace, Fault, Heartbeat, LogEnd, NodeFault, NodeRecord, NodeStatus, PartitionInfo,
-        ReplicaReport, SessionGrant, SessionRequest, SessionStatus, VolumeMap, VolumeRecord, VolumeRemoval, VolumeSpec,
-        VolumeState,
+        ReplicaReport, SessionAccess, SessionGrant, SessionRequest, SessionStatus, VolumeMap, VolumeRecord,
+        VolumeRemoval, VolumeSpec, VolumeState,
     },
     problems::FAULTS_MAX,
 };
@@ -114,6 +116,7 @@ pub fn heartbeat(h: &Heartbeat) -> pb::Heartbeat {
         sessions: h.sessions.iter().map(session_heard).collect(),
         orders: h.orders,
         zone: h.zone.clone(),
+        suspended: h.suspended,
     }
 }
 
@@ -134,16 +137,20 @@ pub fn from_heartbeat(h: pb::Heartbeat) -> FsResult<Heartbeat> {
         sessions: list(h.sessions, LIST_MAX, |s| Ok((session(s.session), from_token(s.token))))?,
         orders: h.orders,
         zone: text(h.zone)?,
+        suspended: h.suspended,
     })
 }
 
 /// Fault to the wire.
 pub(super) fn fault(f: &Fault) -> pb::Fault {
-    pb::Fault { key: f.key.clone(), subject: f.subject.clone(), text: f.text.clone(), for_ms: f.for_ms }
+    let (job, cause) = f.job.as_ref().map(|job| (job.name.clone(), job.cause)).unzip();
+    let cause = crate::convert::cause::cause(cause.flatten());
+    pb::Fault { key: f.key.clone(), subject: f.subject.clone(), text: f.text.clone(), for_ms: f.for_ms, job, cause }
 }
 
 fn from_fault(f: pb::Fault) -> Fault {
-    Fault { key: f.key, subject: f.subject, text: f.text, for_ms: f.for_ms }.cut()
+    let job = f.job.map(|name| FailedJob { name, cause: from_cause(f.cause) });
+    Fault { key: f.key, subject: f.subject, text: f.text, for_ms: f.for_ms, job }.cut()
 }
 
 /// One server's faults from the wire; texts that are too long are cut.
@@ -219,11 +226,23 @@ pub fn cluster_info(i: &ClusterInfo) -> pb::ClusterInfo {
             .collect(),
         nodes: i.nodes.iter().map(node_status).collect(),
         volumes: i.volumes.iter().map(volume_record).collect(),
-        problems: i.problems.clone(),
+        problems: i.problem_lines(),
+        problem_kinds: i
+            .problems
+            .iter()
+            .map(|p| pb::ProblemKind { key: p.key.clone(), subject: p.subject.clone() })
+            .collect(),
         faults: i.faults.iter().map(|f| pb::NodeFault { who: f.who.clone(), fault: Some(fault(&f.fault)) }).collect(),
         removals: i.removals.iter().map(removal).collect(),
         moves: i.moves.iter().map(move_status).collect(),
     }
+}
+
+fn from_problems(lines: Vec<String>, kinds: Vec<pb::ProblemKind>) -> FsResult<Vec<Problem>> {
+    let kinds = kinds.into_iter().chain(std::iter::repeat_with(Default::default));
+    list(lines.into_iter().zip(kinds).collect(), LIST_MAX, |(line, kind): (String, pb::ProblemKind)| {
+        Ok(Problem { key: text(kind.key)?, subject: text(kind.subject)?, text: text(line)? })
+    })
 }
 
 /// Cluster info from the wire.
@@ -233,7 +252,7 @@ pub fn from_cluster_info(i: pb::ClusterInfo) -> FsResult<ClusterInfo> {
         masters: list(i.masters, LIST_MAX, |m| Ok((text(m.addr)?, m.leader, m.reachable)))?,
         nodes: list(i.nodes, LIST_MAX, from_node_status)?,
         volumes: list(i.volumes, LIST_MAX, from_volume_record)?,
-        problems: list(i.problems, LIST_MAX, text)?,
+        problems: from_problems(i.problems, i.problem_kinds)?,
         faults: list(i.faults, LIST_MAX, |f| {
             Ok(NodeFault { who: text(f.who)?, fault: f.fault.map(from_fault).ok_or(FsError::Invalid)? })
         })?,
@@ -426,6 +445,7 @@ pub fn from_session_grant(g: pb::SessionGrant) -> FsResult<SessionGrant> {
 
 /// Session status to the wire.
 pub fn session_status(s: &SessionStatus) -> pb::SessionStatus {
+    let access = |a: &SessionAccess| pb::SessionAccess { token: a.token, name: a.name.clone(), suspended: a.suspended };
     pb::SessionStatus {
         session: id128(s.session.0),
         volume: s.volume.0,
@@ -435,11 +455,14 @@ pub fn session_status(s: &SessionStatus) -> pb::SessionStatus {
         attached: s.attached.iter().map(|p| p.0).collect(),
         ending: s.ending,
         silent_ms: s.silent_ms,
+        access: s.access.as_ref().map(access),
     }
 }
 
 /// Session status from the wire.
 pub fn from_session_status(s: pb::SessionStatus) -> FsResult<SessionStatus> {
+    let access =
+        |a: pb::SessionAccess| text(a.name).map(|name| SessionAccess { token: a.token, name, suspended: a.suspended });
     Ok(SessionStatus {
         session: session(s.session),
         volume: VolumeId(s.volume),
@@ -449,5 +472,6 @@ pub fn from_session_status(s: pb::SessionStatus) -> FsResult<SessionStatus> {
         attached: s.attached.into_iter().map(PartitionId).collect(),
         ending: s.ending,
         silent_ms: s.silent_ms,
+        access: s.access.map(access).transpose()?,
     })
 }

@@ -31,7 +31,7 @@ impl Make {
             0 => PointStep::Wake,
             1 => PointStep::Hold,
             2 => PointStep::Release(Hlc(self.u64())),
-            _ => PointStep::Upload(Box::new(ImageOrder {
+            _ => PointStep::Upload(Box::new(ImageRequest {
                 at: self.image_store(),
                 generation: self.u64(),
                 point: self.u64(),
@@ -60,12 +60,11 @@ impl Make {
             2 => MasterCall::ListBackups,
             3 => MasterCall::SetBackup(self.text(), self.maybe(Make::u64), self.maybe(Make::u64)),
             4 => MasterCall::CloneVolume(self.volume_spec()),
-            5 => MasterCall::Restore(self.restore_order()),
             _ => MasterCall::PermitDeletion(self.partition()),
         }
     }
-    fn restore_order(&mut self) -> RestoreOrder {
-        RestoreOrder {
+    fn restore_request(&mut self) -> RestoreRequest {
+        RestoreRequest {
             store: self.store(),
             dry_run: self.bool(),
             force: self.bool(),
@@ -94,7 +93,7 @@ impl Make {
             _ => {
                 let (volumes, except) = (self.some(2, Make::text), self.some(2, family));
                 PointCall::Restore(
-                    self.restore_order(),
+                    self.restore_request(),
                     RestoreChoice { volumes, except, generation: self.maybe(Make::u64) },
                 )
             }

@@ -1,4 +1,4 @@
-//! Calls to masters, and their answers.
+//! Calls to masters, and their replies.
 
 use super::Make;
 use fusefs_types::{
@@ -16,7 +16,7 @@ use fusefs_types::{
 
 impl Make {
     pub const MASTER_CALLS: usize = MasterCall::NAMES.len();
-    pub const MASTER_REPLIES: usize = 27;
+    pub const MASTER_REPLIES: usize = 29;
 
     pub fn volume(&mut self) -> VolumeId {
         VolumeId(self.u64())
@@ -35,7 +35,7 @@ impl Make {
         }
     }
     fn fault(&mut self) -> Fault {
-        Fault { key: self.text(), subject: self.text(), text: self.text(), for_ms: self.u64() }
+        Fault { key: self.text(), subject: self.text(), text: self.text(), for_ms: self.u64(), job: None }
     }
     fn replica_report(&mut self) -> ReplicaReport {
         ReplicaReport {
@@ -71,6 +71,7 @@ impl Make {
             sessions: self.some(2, |m| (m.session(), m.token())),
             orders: self.u32(),
             zone: self.text(),
+            suspended: self.u64(),
         }
     }
     pub(super) fn volume_spec(&mut self) -> VolumeSpec {
@@ -143,7 +144,7 @@ impl Make {
             30 => MasterCall::RemoveNode(self.text()),
             31 => MasterCall::ListPartitions(self.volume()),
             32 => MasterCall::MoveReplica(self.partition(), self.text(), self.text()),
-            33 => MasterCall::HandOver(self.partition(), self.text()),
+            33 => MasterCall::TransferLeader(self.partition(), self.text()),
             34 => MasterCall::SetReplicas(self.text(), self.u32()),
             35 => MasterCall::ListMasters,
             36 => MasterCall::ChangeMasters(self.text(), self.text()),
@@ -164,19 +165,23 @@ impl Make {
             44 => MasterCall::Overview,
             45 => MasterCall::SetStoreSts(self.text(), self.maybe(|m| StoreSts { endpoint: m.text(), role: m.text() })),
             46 => MasterCall::SetTrash(self.text(), self.u64()),
-            54 => MasterCall::SetPartitions(self.text(), self.u32()),
-            55 => MasterCall::SetStoreAddress(self.store()),
-            56 => MasterCall::Points(self.point_call()),
-            57 => MasterCall::SetEvictAfter(self.text(), self.u64()),
-            58 => MasterCall::ReportBlockers(
-                self.some(3, |m| (m.session(), [Contended::Directory, Contended::Lock][m.below(2)])),
-            ),
-            59 => MasterCall::Vouch(MountId(self.u128()), self.u64()),
-            60 => MasterCall::MayReturn(self.session_request()),
-            61 => self.check_store(),
-            62 => MasterCall::RekeyStore(self.text(), self.text()),
-            63 => MasterCall::Sources(self.source_call()),
-            64.. => MasterCall::SourceAccess(self.volume(), self.text()),
+            53 => MasterCall::SetPartitions(self.text(), self.u32()),
+            54 => MasterCall::SetStoreAddress(self.store()),
+            55 => MasterCall::Points(self.point_call()),
+            56 => MasterCall::SetEvictAfter(self.text(), self.u64()),
+            57 => MasterCall::ReportBlockers(fusefs_types::cluster::eviction::BlockerReport {
+                blockers: self.some(3, |m| (m.session(), [Contended::Directory, Contended::Lock][m.below(2)])),
+                unreachable: self.some(2, |m| m.session()),
+                outdated: self.some(2, |m| m.session()),
+                spared_ms: self.u64(),
+            }),
+            58 => MasterCall::Vouch(MountId(self.u128()), self.u64()),
+            59 => MasterCall::MayReturn(self.session_request()),
+            60 => self.check_store(),
+            61 => MasterCall::RekeyStore(self.text(), self.text()),
+            62 => MasterCall::Sources(self.source_call()),
+            63 => MasterCall::SourceAccess(self.volume(), self.text()),
+            64.. => MasterCall::ConfirmDead(self.session_request(), self.u64()),
             later => self.backup_call(later - 47),
         }
     }
@@ -247,7 +252,15 @@ impl Make {
     fn lease(&mut self) -> LeaseGrant {
         let space =
             |m: &mut Make| VolumeSpace { capacity: m.u64(), inodes: m.u64(), used: m.u64(), used_inodes: m.u64() };
-        LeaseGrant { ms: self.u64(), map_generation: self.u64(), space: self.maybe(space), secret: self.bytes(0, 32) }
+        LeaseGrant {
+            ms: self.u64(),
+            map_generation: self.u64(),
+            space: self.maybe(space),
+            secret: self.bytes(0, 32),
+            wants_token: self.bool(),
+            upload_tag: "http://store true".into(),
+            wants_store_access: true,
+        }
     }
     fn session_status(&mut self) -> SessionStatus {
         SessionStatus {
@@ -259,6 +272,11 @@ impl Make {
             silent_ms: self.u64(),
             attached: self.some(2, Make::partition),
             ending: self.bool(),
+            access: self.maybe(|m| fusefs_types::cluster::SessionAccess {
+                token: m.u64(),
+                name: m.text(),
+                suspended: m.bool(),
+            }),
         }
     }
     fn publication(&mut self) -> Publication {
@@ -333,7 +351,7 @@ impl Make {
             masters: self.some(3, |m| (m.text(), m.bool(), m.bool())),
             nodes: self.some(3, Make::node_status),
             volumes: self.some(2, Make::volume_record),
-            problems: self.some(2, Make::text),
+            problems: self.some(2, |m| m.text().into()),
             faults: self.some(2, |m| NodeFault { who: m.text(), fault: m.fault() }),
             removals: self.some(2, |m| VolumeRemoval {
                 volume: m.volume(),
@@ -398,7 +416,9 @@ impl Make {
             22 => MasterReply::Overview(self.overview()),
             23 => MasterReply::Backups(self.some(2, Make::volume_backups)),
             24 => MasterReply::Permit(self.permit()),
-            26.. => MasterReply::Sources(self.some(2, Make::source_status)),
+            26 => MasterReply::Sources(self.some(2, Make::source_status)),
+            27 => MasterReply::Suspended(self.some(2, Make::session)),
+            28.. => MasterReply::Ended(self.some(2, Make::session)),
             _ => MasterReply::Advice(fusefs_types::cluster::RoomAdvice {
                 fills: self.some(3, |m| (m.partition(), fusefs_types::cluster::Fill::ALL[m.below(6)])),
                 targets: self.some(3, |m| fusefs_types::cluster::SpillTarget {

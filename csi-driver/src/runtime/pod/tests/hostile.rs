@@ -1,4 +1,4 @@
-//! A fuse pod that was taken over answers anything. `FUSEFS_SEED=n` repeats the answers of one.
+//! A compromised fuse pod may reply with anything. `FUSEFS_SEED=n` repeats the replies of one.
 
 use super::*;
 use fusefs_mount_host::keeper::protocol::{ITEM_BYTES_MAX, MESSAGE_BYTES_MAX, Message};
@@ -11,25 +11,25 @@ use tokio::time::{Instant, timeout};
 
 /// Pods beside each other.
 const PODS: u64 = 12;
-/// Questions that a pod answers at random. Then it says that its client has failed.
+/// Queries to which a pod replies at random. Then it says that its client has failed.
 const ANSWERS: u32 = 300;
-/// How long a pod waits for a question before it hangs up, or looks whether the test is over.
+/// How long a pod waits for a query before it hangs up, or checks whether the test is over.
 const IDLE_MS: u16 = 50;
 const SOON: Duration = Duration::from_secs(60);
 /// Text by which a pod would like to have a line of its own in metrics and logs.
 const FORGED: &str = "\"} 1\nforged_line 1\n\u{1b}[2J";
 
-struct HostilePod {
+struct CompromisedPod {
     /// State of its random numbers.
     state: u64,
     /// A descriptor that it sends along.
     bait: OwnedFd,
-    answered: u32,
-    /// Times that it has sent what is no answer.
+    replied: u32,
+    /// How often it has sent something that is not a valid reply.
     broken: u32,
 }
 
-impl HostilePod {
+impl CompromisedPod {
     fn below(&mut self, n: usize) -> usize {
         self.state = self.state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.state >> 33) as usize % n
@@ -53,7 +53,7 @@ impl HostilePod {
         }
     }
 
-    /// A datagram that answers another question, or none.
+    /// A datagram that replies to another query, or to none.
     fn rubbish(&mut self) -> Vec<u8> {
         match self.below(8) {
             0 => self.noise(64),
@@ -67,10 +67,10 @@ impl HostilePod {
         }
     }
 
-    fn answer(&mut self, to: BorrowedFd<'_>, question: &Message) -> io::Result<()> {
-        self.answered += 1;
-        let (at_random, luck) = (self.answered <= ANSWERS, self.below(40));
-        let answer = match question {
+    fn reply(&mut self, to: BorrowedFd<'_>, query: &Message) -> io::Result<()> {
+        self.replied += 1;
+        let (at_random, luck) = (self.replied <= ANSWERS, self.below(40));
+        let reply = match query {
             _ if at_random && luck < 3 => {
                 self.broken += 1;
                 self.rubbish()
@@ -83,20 +83,19 @@ impl HostilePod {
             _ => Message::Ok.encode(),
         };
         let (baits, twice) = ([0, 1, 1, 20][self.below(4)], at_random && self.below(40) == 0);
-        (0..=u8::from(twice)).try_for_each(|_| sys::send(to, &answer, &vec![self.bait.as_fd(); baits]))
+        (0..=u8::from(twice)).try_for_each(|_| sys::send(to, &reply, &vec![self.bait.as_fd(); baits]))
     }
 
-    /// Serves until the test is `over`; returns how often it has sent what is no answer.
+    /// Serves until the test is `over`; returns how often it has sent something that is not a valid reply.
     fn serve(mut self, listener: &OwnedFd, over: &AtomicBool) -> u32 {
         while !over.load(Ordering::Acquire) {
             sys::readiness(listener.as_fd(), PollFlags::POLLIN, IDLE_MS);
             let Ok(Some(fd)) = sys::accept(listener.as_fd()) else { continue };
             let channel = Channel::new(fd);
-            while let Ok((question, fds)) = channel.receive_within(if self.answered < ANSWERS { IDLE_MS } else { 2000 })
-            {
+            while let Ok((query, fds)) = channel.receive_within(if self.replied < ANSWERS { IDLE_MS } else { 2000 }) {
                 // A journal that was used is one to put aside. Other descriptors take no such write.
                 fds.into_iter().for_each(|fd| drop(std::fs::File::from(fd).write_at(b"used", 0)));
-                if self.answer(channel.as_fd(), &question).is_err() {
+                if self.reply(channel.as_fd(), &query).is_err() {
                     break;
                 }
             }
@@ -129,7 +128,7 @@ async fn meet(runtime: &PodRuntime, dir: &Path, seed: u64) {
     let ((held, _kernel), (bait, hook)) = (held(&state), sys::pair().unwrap());
     let mount = runtime.start_thread(&spec, held, false).await.unwrap();
     let (before, over) = (own_items(&mount), Arc::new(AtomicBool::new(false)));
-    let (pod, ends) = (HostilePod { state: seed, bait, answered: 0, broken: 0 }, over.clone());
+    let (pod, ends) = (CompromisedPod { state: seed, bait, replied: 0, broken: 0 }, over.clone());
     let pod = std::thread::spawn(move || pod.serve(&listener, &ends));
 
     let mut seen = mount.state.subscribe();

@@ -82,7 +82,7 @@ pub(super) fn listxattr(server: &Arc<KernelServer>, job: Job, ino: Ino, size: u3
     server.run(job, Class::Query, work, move |reply, r| xattr(reply, size, r));
 }
 
-/// Answers getxattr and listxattr: `size` 0 asks for the size only.
+/// Replies to getxattr and listxattr: `size` 0 asks for the size only.
 fn xattr(reply: KernelReply, size: u32, r: FsResult<Bytes>) -> bool {
     match r {
         Ok(v) if size == 0 => reply.out(word_out(v.len() as u32)), // at most 64 KiB

@@ -7,9 +7,10 @@ use crate::fuse::kernel::encode::{long_out, opened_out, word_out};
 use crate::fuse::kernel::locks::KernelLock;
 use crate::fuse::kernel::run::{Class, Job};
 use crate::fuse::kernel::server::KernelServer;
+use crate::vfs::handle::Handle;
 use bytes::Bytes;
 use fusefs_mount_host::sys::connection_gone;
-use fusefs_types::Ino;
+use fusefs_types::{FsError, Ino};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,10 +19,6 @@ use std::time::Duration;
 
 pub(super) fn open(server: &Arc<KernelServer>, job: Job, ino: Ino, flags: i32) {
     let (vfs, rq) = parts(server, &job);
-    // So the kernel opens a file for the ioctls of chattr(1). Programs bring O_LARGEFILE, unless they are of 32 bits.
-    if flags == libc::O_RDONLY {
-        rq.set_by_descriptor();
-    }
     let work = async move { vfs.open(&rq, ino, flags).await };
     server.run(job, Class::Query, work, |reply, r| reply.result(r.map(|o| opened_out(&o))));
 }
@@ -76,7 +73,13 @@ pub(super) fn flush(server: &Arc<KernelServer>, job: Job, ino: Ino, fh: u64) {
     let ((vfs, rq), locks) = (parts(server, &job), server.locks.clone());
     vfs.data().write_ended(ino, Some(fh));
     let work = async move {
-        let flushed = vfs.flush(&rq, ino).await;
+        let flushed = match vfs.flush(&rq, ino).await {
+            // A reader has written nothing. The writer's calls go on failing.
+            Err(FsError::NoSpace | FsError::Quota) if Handle::unpack(fh).is_some_and(|handle| !handle.writes()) => {
+                Ok(())
+            }
+            flushed => flushed,
+        };
         vfs.descriptor_closed(&rq, ino, fh).await;
         match locks {
             // The owner has closed the file, even if its data could not be committed.
@@ -88,7 +91,7 @@ pub(super) fn flush(server: &Arc<KernelServer>, job: Job, ino: Ino, fh: u64) {
 }
 
 pub(super) fn release(server: &Arc<KernelServer>, job: Job, ino: Ino, fh: u64) {
-    // No application waits for the answer, which comes when the locks of the open file are released, or when that takes
+    // No application waits for the reply, which comes when the locks of the open file are released, or when that takes
     // too long.
     let ((vfs, rq), locks) = (parts(server, &job), server.locks.clone());
     let work = async move {

@@ -1,7 +1,7 @@
 //! From requests to the vfs and back: translation only.
 //!
-//! Everything that a request's message says is copied before its work starts: the message's memory is free as soon as
-//! the request is answered, which may be at once.
+//! Everything in a request's message is copied before its work starts: the message's memory is free as soon as the
+//! reply is sent, which may be at once.
 
 mod attrs;
 mod dirs;
@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 /// POLLIN, POLLOUT, POLLRDNORM, POLLWRNORM: regular files are always ready.
 const READY: u32 = 0x1 | 0x4 | 0x40 | 0x100;
 
-/// Serves a request that wants an answer.
+/// Serves a request that expects a reply.
 pub(super) fn dispatch(server: &Arc<KernelServer>, job: Job, message: &KernelMessage<'_>) {
     if server.is_poisoned.load(Ordering::Acquire) {
         return refuse(server, job, libc::ESTALE);
@@ -71,8 +71,8 @@ pub(super) fn dispatch(server: &Arc<KernelServer>, job: Job, message: &KernelMes
     }
 }
 
-/// Requests that need no file system. Planned opcodes answer EOPNOTSUPP, never ENOSYS, which the kernel would remember
-/// for the life of the connection (PROTOCOL 43).
+/// Serves requests that need no file system. Planned opcodes return EOPNOTSUPP, never ENOSYS, which the kernel would
+/// remember for the life of the connection (PROTOCOL 43).
 fn local(server: &KernelServer, job: Job, message: &KernelMessage<'_>) {
     let delivered = match message.op {
         // With `default_permissions` the kernel checks by itself and does not ask. If it asks all the same, it has
@@ -90,7 +90,7 @@ fn local(server: &KernelServer, job: Job, message: &KernelMessage<'_>) {
     }
 }
 
-/// Serves what is not answered, or not by way of a [`super::reply::KernelReply`].
+/// Serves requests that get no reply, or none by way of a [`super::reply::KernelReply`].
 pub(super) fn unanswered(server: &KernelServer, message: &KernelMessage<'_>) {
     let header = &message.header;
     match message.op {
@@ -101,7 +101,7 @@ pub(super) fn unanswered(server: &KernelServer, message: &KernelMessage<'_>) {
             }
         }
         Op::Interrupt { unique } => server.in_flight.interrupt(unique),
-        // An earlier process died before it had answered INIT.
+        // An earlier process died before it had replied to INIT.
         Op::Init(_) => {
             if let Err(error) = server.link.write(&server.negotiated.reply(header.raw_unique)) {
                 tracing::error!(%error, "answering INIT again");

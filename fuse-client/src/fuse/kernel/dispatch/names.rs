@@ -1,15 +1,15 @@
 //! Names: lookup, create, mkdir, mknod, symlink, link, unlink, rmdir, rename.
 
 use super::{bytes, mode_bits, parts};
-use crate::fuse::kernel::encode::absent_out;
+use crate::fuse::kernel::encode::{absent_out, unconfirmed_directory_out};
 use crate::fuse::kernel::run::{Class, Job};
 use crate::fuse::kernel::server::KernelServer;
-use crate::vfs::{EntryAnswer, Lookup, Request, Vfs};
-use fusefs_types::{FsError, FsResult, Ino};
+use crate::vfs::{EntryReply, Lookup, Request, Vfs};
+use fusefs_types::{FsError, FsResult, Ino, Name};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) fn lookup(server: &Arc<KernelServer>, job: Job, dir: Ino, name: &[u8]) {
+pub(super) fn lookup(server: &Arc<KernelServer>, mut job: Job, dir: Ino, name: &[u8]) {
     let (root, all, (vfs, rq)) = (server.root, server.generations.clone(), parts(server, &job));
     if matches!(name, b"." | b"..") {
         let up = name.len() == 2;
@@ -17,6 +17,8 @@ pub(super) fn lookup(server: &Arc<KernelServer>, job: Job, dir: Ino, name: &[u8]
         return server.run(job, Class::Query, work, move |reply, r| reply.result(r.map(|e| root.entry_out(&e, &all))));
     }
     let name = bytes(name);
+    let (names, wanted) = (vfs.clone(), name.clone());
+    job.reply.or_else(move || names.known_directory(dir, Name::new(wanted).ok()?).map(unconfirmed_directory_out));
     let work = async move { vfs.lookup(&rq, dir, name).await };
     server.run(job, Class::Query, work, move |reply, r| {
         reply.result(match r {
@@ -29,7 +31,7 @@ pub(super) fn lookup(server: &Arc<KernelServer>, job: Job, dir: Ino, name: &[u8]
 }
 
 /// The kernel's NFS server, which may export the mount, looks up inodes by number and the parents of directories.
-async fn by_number(vfs: &Vfs, rq: &Request, ino: Ino, up: bool) -> FsResult<EntryAnswer> {
+async fn by_number(vfs: &Vfs, rq: &Request, ino: Ino, up: bool) -> FsResult<EntryReply> {
     let (mut attr, mut attr_ttl) = vfs.getattr(rq, ino).await?;
     if up && ino != vfs.settings().root {
         if attr.parent.0 == 0 {
@@ -37,7 +39,7 @@ async fn by_number(vfs: &Vfs, rq: &Request, ino: Ino, up: bool) -> FsResult<Entr
         }
         (attr, attr_ttl) = vfs.getattr(rq, attr.parent).await?;
     }
-    Ok(EntryAnswer { attr, attr_ttl, entry_ttl: Duration::ZERO })
+    Ok(EntryReply { attr, attr_ttl, entry_ttl: Duration::ZERO })
 }
 
 pub(super) fn readlink(server: &Arc<KernelServer>, job: Job, ino: Ino) {
@@ -70,7 +72,7 @@ pub(super) fn link(server: &Arc<KernelServer>, job: Job, ino: Ino, dir: Ino, nam
 }
 
 /// A new or linked entry.
-fn entry(server: &Arc<KernelServer>, job: Job, work: impl Future<Output = FsResult<EntryAnswer>> + Send + 'static) {
+fn entry(server: &Arc<KernelServer>, job: Job, work: impl Future<Output = FsResult<EntryReply>> + Send + 'static) {
     let (root, all) = (server.root, server.generations.clone());
     server.run(job, Class::Definite, work, move |reply, r| reply.result(r.map(|e| root.entry_out(&e, &all))));
 }

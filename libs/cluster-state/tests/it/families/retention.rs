@@ -6,7 +6,7 @@ use fusefs_cluster_state::{
     command::DeleteVolume,
     command::backup::{BackupCommand, FamilyTime, FinishPoint, ReviveVolume},
     family::Family,
-    level,
+    history::Behaviour::GradualRetention,
 };
 use fusefs_types::{
     Hlc, NodeId, StoreId, VolumeId,
@@ -155,7 +155,10 @@ fn each_instant_of_the_retention_has_a_backup_at_most_one_step_older() {
     for seed in 0..200 {
         random_schedule(LEVEL, seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     }
-    assert!((0..10).any(|seed| random_schedule(level::RETENTION - 1, seed).is_err()), "the oracle sees nothing");
+    assert!(
+        (0..10).any(|seed| random_schedule(GradualRetention.level() - 1, seed).is_err()),
+        "the oracle sees nothing"
+    );
 }
 
 /// Checks: SEMANTICS backups.
@@ -165,8 +168,8 @@ fn the_state_of_an_idle_week_outlasts_a_mistake_by_the_retention() {
     let events: [(u32, fn(&mut Timeline)); 4] = [
         (LEVEL, |_| ()),
         (LEVEL, Timeline::fail_over),
-        (level::RETENTION - 1, upgrade),
-        (level::RETENTION - 1, |t| t.restore(LEVEL)),
+        (GradualRetention.level() - 1, upgrade),
+        (GradualRetention.level() - 1, |t| t.restore(LEVEL)),
     ];
     for (n, (level, event)) in events.into_iter().enumerate() {
         let mut t = Timeline::new(level, 1, DAILY);
@@ -183,7 +186,7 @@ fn the_state_of_an_idle_week_outlasts_a_mistake_by_the_retention() {
 
 #[test]
 fn a_log_of_an_earlier_level_drops_what_its_masters_dropped() {
-    let mut t = Timeline::new(level::RETENTION - 1, 1, DAILY);
+    let mut t = Timeline::new(GradualRetention.level() - 1, 1, DAILY);
     t.work(19);
     assert_eq!(t.kept(), [0, 17, 18, 19].map(|at| t.made[at]));
     t.idle(2 * DAY);
@@ -207,7 +210,7 @@ fn a_busy_volume_has_as_many_backups_as_the_manual_says() {
 fn an_idle_volume_is_not_thinned() {
     let mut t = Timeline::new(LEVEL, 1, DAILY);
     t.work(60);
-    assert!(!t.family().has_expired(DAILY, DAY));
+    assert!(!t.family().has_expired_at_level(LEVEL, DAILY, DAY));
 }
 
 #[test]

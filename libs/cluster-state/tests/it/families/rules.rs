@@ -7,7 +7,6 @@ use fusefs_cluster_state::{
         StartMove,
         backup::{BackupCommand, FamilyTime, FinishPoint},
     },
-    level,
     record::MoveReason,
 };
 use fusefs_types::{
@@ -21,7 +20,7 @@ const DAILY: BackupSchedule = BackupSchedule { every_ms: 60_000, keep_ms: 24 * H
 
 fn state() -> ClusterState {
     let mut s = cluster(3, 1, 3);
-    log(&mut s, ClusterCommand::SetLevel(level::POINTS));
+    log(&mut s, ClusterCommand::SetLevel(9));
     s
 }
 
@@ -38,14 +37,6 @@ fn begin(s: &mut ClusterState, clock_ms: u64, at_ns: u64) -> ClusterCommand {
 
 fn kept(s: &ClusterState) -> Vec<u64> {
     s.branch_of(VOLUME).unwrap().1.kept().map(|(number, _)| number).collect()
-}
-
-#[test]
-fn no_point_is_begun_while_a_master_may_not_know_points() {
-    let mut s = cluster(3, 1, 3);
-    log(&mut s, ClusterCommand::SetLevel(level::POINTS - 1));
-    let refused = s.apply(&ClusterCommand::Backup(BackupCommand::Begin(VOLUME))).unwrap_err();
-    assert_eq!((refused.error, s.families().count()), (FsError::UpgradeNeeded, 0));
 }
 
 #[test]

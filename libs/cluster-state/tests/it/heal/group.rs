@@ -1,5 +1,5 @@
 //! A small raft group: logs, votes, and members that change in joint steps. Messages are calls that reach some of the
-//! metanodes. Its leaders refuse orders as `raft-host` does.
+//! metanodes. Its leaders refuse commands as `raft-host` does.
 
 use fusefs_types::{
     NodeId, ReplicaId,
@@ -60,17 +60,17 @@ pub struct Group {
     pub replicas: BTreeMap<ReplicaId, Replica>,
     /// What leaders have committed.
     committed: Vec<Entry>,
-    /// Planted: an order may name any place in the log.
-    late_orders: bool,
+    /// Injected bug: a command may name any log position.
+    late_commands: bool,
 }
 
 impl Group {
-    pub fn new(members: &[(ReplicaId, NodeId)], late_orders: bool) -> Group {
+    pub fn new(members: &[(ReplicaId, NodeId)], late_commands: bool) -> Group {
         let voters = vec![members.iter().map(|(id, _)| *id).collect()];
         let log: Vec<Entry> = vec![(1, Some(Config { voters, learners: Replicas::new() }))];
         let replica = |node| Replica { node, term: 1, leads: false, log: log.clone() };
         let replicas = members.iter().map(|(id, node)| (*id, replica(*node))).collect();
-        Group { replicas, committed: log, late_orders }
+        Group { replicas, committed: log, late_commands }
     }
 
     /// The replica that leads in the newest term, of those that can be reached.
@@ -171,9 +171,9 @@ impl Group {
         })
     }
 
-    /// A leader takes an order, or refuses it.
+    /// A leader accepts a command, or refuses it.
     pub fn change(&mut self, leader: ReplicaId, at: MembersAt, change: &MemberChange, reach: &Nodes) {
-        let in_time = |now: &GroupMembers| now.settled && (now.at == at || self.late_orders);
+        let in_time = |now: &GroupMembers| now.settled && (now.at == at || self.late_commands);
         let Some(now) = self.members(leader, reach).filter(in_time) else { return };
         let me = self.replicas.get_mut(&leader).unwrap();
         let Some(Config { mut voters, mut learners }) = me.config().map(|(_, config)| config.clone()) else { return };
@@ -201,7 +201,7 @@ impl Group {
     }
 
     /// A leader gives another replica its log and its vote; 0 = any that wins.
-    pub fn hand_over(&mut self, leader: ReplicaId, to: ReplicaId, reach: &Nodes) {
+    pub fn transfer_leader(&mut self, leader: ReplicaId, to: ReplicaId, reach: &Nodes) {
         if self.leader(reach) != Some(leader) {
             return;
         }

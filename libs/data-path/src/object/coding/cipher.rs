@@ -19,7 +19,7 @@ impl Cipher {
 
     /// Encrypts in place. The seal also covers `context`.
     pub fn encrypt(&self, context: &[u8], bytes: &mut [u8]) -> Result<[u8; SEAL_BYTES], StoreError> {
-        let nonce = if hooks::planted("fixed-nonce") { [0; NONCE_LEN] } else { random()? };
+        let nonce = if hooks::injected("fixed-nonce") { [0; NONCE_LEN] } else { random()? };
         let tag = self.0.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::from(context), bytes);
         let mut seal = [0; SEAL_BYTES];
         seal[..MAX_TAG_LEN].copy_from_slice(tag.map_err(failed)?.as_ref());

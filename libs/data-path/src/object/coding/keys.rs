@@ -48,7 +48,7 @@ pub fn data_key(part: &StoreRecord, credentials: &StoreCredentials) -> Result<Op
             let place = [part.part().map_or(0, |volume| volume.0), part.id.0.into()];
             derive(key, "data", place.map(u64::to_le_bytes).as_flattened()).map(Some)
         }
-        None if fusefs_types::hooks::planted("plain-without-key") => Ok(None),
+        None if fusefs_types::hooks::injected("plain-without-key") => Ok(None),
         None => Err(no_key(part)),
     }
 }

@@ -22,8 +22,8 @@ pub const ENVELOPE_VERSION: u8 = 128;
 const MAGIC: [u8; 5] = [b'F', b'F', b'C', b'T', ENVELOPE_VERSION];
 /// Magic number, version and fingerprint.
 pub const ENVELOPE_HEAD_BYTES: usize = MAGIC.len() + size_of::<Fingerprint>();
-/// Prefixes of the objects that hold nothing of a volume, and are read without a key.
-const PLAIN: [&str; 5] = [MARKER, KEYRINGS, "fusefs-probe/", "fusefs-meta/copied/", "fusefs-meta/receipt-"];
+/// Prefixes of the objects that hold nothing of a volume, and are read without a key, as markers are.
+const PLAIN: [&str; 4] = [KEYRINGS, "fusefs-probe/", "fusefs-meta/copied/", "fusefs-meta/receipt-"];
 /// Prefix of the objects that are compressed. A listing gives the exact size of the others.
 const IMAGES: &str = "fusefs-meta/images/";
 
@@ -33,7 +33,7 @@ pub fn store_of_envelope(head: &[u8]) -> Option<Fingerprint> {
 }
 
 fn is_plain(key: &str) -> bool {
-    PLAIN.iter().any(|prefix| key.starts_with(prefix))
+    key.ends_with(MARKER) || PLAIN.iter().any(|prefix| key.starts_with(prefix))
 }
 
 /// Codes everything but file data.
@@ -72,7 +72,8 @@ impl MetadataCoder {
         if matches!(body, [b'F', b'F', b'C', b'T', version, ..] if *version > ENVELOPE_VERSION) {
             return Err(StoreError::Config(format!("{name} needs a newer fusefs")));
         }
-        if store_of_envelope(body).ok_or(StoreError::Damaged)? != self.fingerprint && !hooks::planted("key-is-damage") {
+        if store_of_envelope(body).ok_or(StoreError::Damaged)? != self.fingerprint && !hooks::injected("key-is-damage")
+        {
             return Err(StoreError::Config(format!("{name} belongs to another store than the keyring")));
         }
         let (codec, block) = (BlockCodec::new(self.key.as_ref(), "metadata", name)?, &body[ENVELOPE_HEAD_BYTES..]);

@@ -201,7 +201,7 @@ fn a_keyring_opens_with_its_key_file_however_that_was_saved() {
 
 /// Checks: PROTOCOL 103.
 #[test]
-fn planted_bugs_of_the_coding_are_caught() {
+fn injected_bugs_of_the_coding_are_caught() {
     for (bug, test) in [
         ("plain-without-key", "a_data_key_opens_only_its_family"),
         ("fixed-nonce", "no_nonce_is_used_twice"),

@@ -31,7 +31,7 @@ impl Zstd {
     /// None: it is malformed, or has more than `most` bytes.
     pub fn decompress(&mut self, packed: &[u8], most: usize) -> Option<Vec<u8>> {
         let len = usize::try_from(zstd::zstd_safe::get_frame_content_size(packed).ok()??).ok()?;
-        if len > most && !fusefs_types::hooks::planted("unbounded-block") {
+        if len > most && !fusefs_types::hooks::injected("unbounded-block") {
             return None;
         }
         let mut plain = Vec::with_capacity(len);

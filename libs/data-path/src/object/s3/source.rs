@@ -56,11 +56,11 @@ fn unquoted(etag: Option<&str>) -> &str {
 }
 
 /// Compares a response with the record. If-Match would not do: some servers ignore it.
-fn check(answer: &GetObjectOutput, object: &ExternalObject, range: &Range<u64>) -> Result<(), ExternalError> {
-    let sent = answer.content_range().and_then(|sent| sent.split_once('/'));
-    let total = sent.map_or(answer.content_length(), |(_, total)| total.parse().ok());
-    if unquoted(answer.e_tag()) != object.etag || total != i64::try_from(object.size).ok() {
-        return if hooks::planted("ignores-etags") { Ok(()) } else { Err(ExternalError::Replaced) };
+fn check(reply: &GetObjectOutput, object: &ExternalObject, range: &Range<u64>) -> Result<(), ExternalError> {
+    let sent = reply.content_range().and_then(|sent| sent.split_once('/'));
+    let total = sent.map_or(reply.content_length(), |(_, total)| total.parse().ok());
+    if unquoted(reply.e_tag()) != object.etag || total != i64::try_from(object.size).ok() {
+        return if hooks::injected("ignores-etags") { Ok(()) } else { Err(ExternalError::Replaced) };
     }
     let asked = format!("bytes {}-{}", range.start, range.end - 1);
     let fits = sent.map_or(*range == (0..object.size), |(sent, _)| sent == asked);
@@ -130,14 +130,14 @@ impl S3Source {
         let (wait, len) = (s3.wait_on(&line), range.end - range.start);
         let call = if accepts_gzip { call.customize().interceptor(AcceptsGzip) } else { call.customize() };
         let read = async {
-            let answer = match wait.next(call.send()).await? {
-                Ok(answer) => answer,
+            let reply = match wait.next(call.send()).await? {
+                Ok(reply) => reply,
                 Err(error) => return self.explain(error).map(Err),
             };
-            if let Err(error) = check(&answer, object, range) {
+            if let Err(error) = check(&reply, object, range) {
                 return Ok(Err(error));
             }
-            let body = S3Store::body(&wait, answer.body, answer.content_length, len, limits::FRAME_BYTES).await?;
+            let body = S3Store::body(&wait, reply.body, reply.content_length, len, limits::FRAME_BYTES).await?;
             if body.len() == len { Ok(Ok(body)) } else { Err(StoreError::Broken("the body is cut".into())) }
         };
         s3.while_moving(&line, &wait.headway, read).await?
@@ -164,7 +164,7 @@ impl SourceStore for S3Source {
 
     async fn list(&self, prefix: &str, from: &ListCursor) -> Result<SourcePage, ExternalError> {
         let prefix = format!("{}{prefix}", self.prefix);
-        if hooks::planted("writes-source") {
+        if hooks::injected("writes-source") {
             let _ = self.s3.delete(&[format!("{prefix}planted")]).await; // the test looks at the request
         }
         let page = match from.clone() {

@@ -105,7 +105,8 @@ async fn a_repeated_append_happens_once() {
     assert_eq!(life.metadata.content(F, &life.bodies), want);
 }
 
-/// Answered after its commit, when the journal may have no record of it any more: the partition must know the request.
+/// The reply follows the commit, when the journal may have no record of it any more: the partition must know the
+/// request.
 /// Checks: SEMANTICS appends.
 #[tokio::test(start_paused = true)]
 async fn a_synced_append_that_is_repeated_happens_once() {
@@ -120,8 +121,8 @@ async fn a_synced_append_that_is_repeated_happens_once() {
     assert_eq!(life.metadata.content(F, &life.bodies), [body(500, 1), body(30, 2)].concat());
 }
 
-/// Killed when the file was truncated and the journal does not say so. The kernel has the truncation's answer from the
-/// next client process; what was appended before must not come back.
+/// The client is killed when the file was truncated and the journal does not say so. The kernel gets the truncation's
+/// reply from the next client process; what was appended before must not come back.
 /// Checks: SEMANTICS appends.
 #[tokio::test(start_paused = true)]
 async fn appends_before_a_truncation_do_not_come_back() {
@@ -140,22 +141,4 @@ async fn appends_before_a_truncation_do_not_come_back() {
     request(&life, 30, body(5, 3), false).await;
     life.path.sync_all().await.expect("sync");
     assert_eq!(life.metadata.content(F, &life.bodies), body(5, 3));
-}
-
-/// An earlier program would write appended bytes to where the end of the file was.
-#[tokio::test(start_paused = true)]
-async fn a_journal_is_of_the_old_version_until_it_has_an_append() {
-    let mut life = begin();
-    let appends = |life: &Life| life.path.journal().expect("journal").header().needs == 2;
-    life.path.write(F, 0, body(500, 1).into(), WriteContext::default()).await.expect("write");
-    life.kill();
-    assert!(!appends(&life));
-    request(&life, 10, body(500, 2), false).await;
-    assert!(appends(&life));
-    life.path.sync_all().await.expect("sync");
-    life.kill();
-    assert!(appends(&life));
-    life.path.journal().expect("journal").make_void().expect("void");
-    let versions = [0, 1024].map(|at| life.disk.image()[0][at + 8]);
-    assert_eq!(versions, [1, 1], "an earlier program may begin a new mount with it");
 }

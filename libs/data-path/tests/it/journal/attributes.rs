@@ -54,7 +54,7 @@ async fn attributes_and_the_bytes_before_them_are_one_commit() {
     assert_eq!((seen(&life).0, seen(&life).1), (0o755, dirty.mtime.expect("of the last write")));
 }
 
-/// They are no reason to wait for the object store, or for a disk that does not answer.
+/// They are no reason to wait for the object store, or for a disk that does not respond.
 #[tokio::test(start_paused = true)]
 async fn attributes_go_alone_unless_they_can_go_at_once() {
     let life = begin();
@@ -99,7 +99,7 @@ async fn attributes_are_set_once_whenever_the_client_dies() {
             life.metadata.set_mode(F, 0o400).expect("another client");
         }
         life.kill();
-        assert!(life.path.has_answered(2) && life.path.has_answered(4) && !life.path.has_answered(6), "step {step}");
+        assert!(life.path.has_applied(2) && life.path.has_applied(4) && !life.path.has_applied(6), "step {step}");
         life.path.fsync(F).await.expect("fsync");
         assert_eq!(seen(&life), (if executed { 0o400 } else { 0o755 }, Time(7), 500), "step {step}");
         assert_eq!(life.metadata.committed().len(), 1, "step {step}");
@@ -142,18 +142,4 @@ async fn attributes_outlive_the_machine_only_if_nobody_changed_the_file() {
         life.path.sync_all().await.expect("sync");
         assert_eq!((left.len(), seen(&life).0), if changed { (1, 0o400) } else { (0, 0o755) });
     }
-}
-
-/// An earlier program would take such a record for damage.
-#[tokio::test(start_paused = true)]
-async fn a_journal_is_of_the_old_version_until_it_has_attributes() {
-    let life = begin();
-    let versions = || [0, 1024].map(|at| life.disk.image()[0][at + 8]);
-    write(&life, 0, body(500, 1)).await;
-    assert!(versions().iter().all(|version| *version < 3));
-    assert!(life.path.set_attributes(F, mode(0o755), 2));
-    assert!(versions().contains(&3));
-    life.path.sync_all().await.expect("sync");
-    life.path.journal().expect("journal").make_void().expect("void");
-    assert_eq!(versions(), [1, 1], "an earlier program may begin a new mount with it");
 }

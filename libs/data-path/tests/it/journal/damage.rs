@@ -99,20 +99,20 @@ fn damaged_heads_are_refused_or_replaced_by_the_older_copy() {
     runtime().block_on(async {
         let (mut life, _) = pending(2, 41).await;
         let after = life.disk.image();
-        let mut answers = [0; 3];
+        let mut write_behind = [0; 3];
         for at in 0..4096 {
             let mut image = after.clone();
             image[0][at] ^= 1 << (at % 8);
             match replay(&mut life, image) {
-                Ok(r) if r.writes == 2 => answers[0] += 1,
+                Ok(r) if r.writes == 2 => write_behind[0] += 1,
                 Ok(r) => panic!("byte {at}: {r:?}"),
-                Err(JournalError::Version(_)) => answers[1] += 1,
-                Err(JournalError::Corrupt { .. }) => answers[2] += 1,
+                Err(JournalError::Version(_)) => write_behind[1] += 1,
+                Err(JournalError::Corrupt { .. }) => write_behind[2] += 1,
                 Err(e) => panic!("byte {at}: {e}"),
             }
         }
         // Two copies of the header, so damage of one does no harm; its version is believed, a segment's head is needed.
-        assert!(answers[0] > 3900 && answers[1] > 0 && answers[2] > 0, "{answers:?}");
+        assert!(write_behind[0] > 3900 && write_behind[1] > 0 && write_behind[2] > 0, "{write_behind:?}");
         let mut image = after.clone();
         image[0][..2048].fill(0);
         assert!(matches!(replay(&mut life, image), Err(JournalError::NoHeader)));

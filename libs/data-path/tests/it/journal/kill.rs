@@ -1,8 +1,8 @@
 //! Random operations, a kill at any write to the journal's files, and a model.
 //!
-//! After a kill the kernel sends the request again that was not answered; it has one answer to every other request. So
-//! the files must look as if every operation had been executed exactly once, after every restart and at the end; and
-//! after every commit the file in the cluster is a state of its history, never an older one than before.
+//! After a kill the kernel resends the request that got no reply; it has one reply to every other request. So the files
+//! must look as if every operation had been executed exactly once, after every restart and at the end; and after every
+//! commit the file in the cluster is a state of its history, never an older one than before.
 
 use super::{Disk, Life, Torn};
 use crate::rig::{append, body};
@@ -283,23 +283,23 @@ impl World {
     fn set_behind(&self, ino: Ino, mtime: Option<Time>, resent: bool) -> bool {
         let set = SetOnCommit { mtime, ..SetOnCommit::default() };
         if resent {
-            self.life.path.has_answered(self.n * 2)
+            self.life.path.has_applied(self.n * 2)
         } else {
             self.life.path.set_attributes(ino, set, self.n * 2)
         }
     }
-    /// One operation, sent again to every next client process until one answers.
+    /// Runs one operation, and resends it to each new client process until one replies.
     async fn run(&mut self, op: &Op) {
         let data = self.foresee(op);
         let (mut resent, mut executed) = (false, false);
         loop {
             let disk = self.life.disk.clone();
-            let answered = tokio::select! {
+            let replied = tokio::select! {
                 biased;
                 () = self.execute(op, &data, resent, &mut executed) => !disk.killed(),
                 () = disk.died.notified() => false,
             };
-            if answered {
+            if replied {
                 break;
             }
             self.rise();
@@ -473,8 +473,8 @@ fn the_interesting_things_happen() {
     assert!(sum.stored > 5 && sum.foreign > 5, "stored replies answered, foreign objects were refused: {sum:?}");
 }
 
-/// Killed when the commit was executed and its answer not yet recorded; then another client overwrites the bytes. The
-/// next client process sends the commit again and must not execute it again.
+/// The client is killed when the commit was executed and its reply not yet recorded; then another client overwrites the
+/// bytes. The next client process sends the commit again and must not execute it again.
 #[tokio::test(start_paused = true)]
 async fn an_executed_commit_does_not_overwrite_what_came_after_it() {
     for len in [500, 50_000] {

@@ -1,6 +1,5 @@
 //! The journal: kills at every write to its files, damage, a ring that is full, a disk that fails.
 
-mod answers;
 mod appends;
 mod attributes;
 mod bench;
@@ -11,11 +10,12 @@ mod reboot;
 mod ring;
 mod slow;
 mod tools;
+mod write_behind;
 
 use crate::rig::TestClock;
 use async_trait::async_trait;
 use fusefs_data_path::{
-    AnswerRecords, DataParts, DataPath, DataSettings, ExtentMap, FileMetadata, Replay,
+    DataParts, DataPath, DataSettings, ExtentMap, FileMetadata, Replay, WriteBehindRecords,
     journal::{Journal, JournalError, JournalSettings, RecoveryMode, Storage},
     object::{MemoryStore, ObjectStore},
     testing::ModelMetadata,
@@ -243,9 +243,9 @@ pub struct Life {
     pub store: Arc<dyn ObjectStore>,
     pub clock: Arc<TestClock>,
     pub path: Arc<DataPath>,
-    pub answers: AnswerRecords,
+    pub write_behind: WriteBehindRecords,
     pub settings: DataSettings,
-    pub plant: bool,
+    pub inject: bool,
 }
 
 impl Life {
@@ -261,8 +261,8 @@ impl Life {
         disk: Arc<Disk>,
     ) -> Life {
         let clock = Arc::new(TestClock::default());
-        let (path, answers) = start(&settings, &metadata, &store, &clock, &disk, false).expect("an empty journal");
-        Life { disk, metadata, bodies, store, clock, path, answers, settings, plant: false }
+        let (path, write_behind) = start(&settings, &metadata, &store, &clock, &disk, false).expect("an empty journal");
+        Life { disk, metadata, bodies, store, clock, path, write_behind, settings, inject: false }
     }
     /// The next client process on the files that the last one left.
     pub fn restart(&mut self) -> Result<(), JournalError> {
@@ -270,8 +270,8 @@ impl Life {
     }
     pub fn restart_on(&mut self, image: Vec<Vec<u8>>) -> Result<(), JournalError> {
         self.disk = Disk::from(image);
-        (self.path, self.answers) =
-            start(&self.settings, &self.metadata, &self.store, &self.clock, &self.disk, self.plant)?;
+        (self.path, self.write_behind) =
+            start(&self.settings, &self.metadata, &self.store, &self.clock, &self.disk, self.inject)?;
         Ok(())
     }
     /// SIGKILL and restart.
@@ -292,7 +292,7 @@ impl Life {
         let mortal = Arc::new(Mortal { metadata: self.metadata.clone(), disk: self.disk.clone() });
         let journal = JournalSettings { mode, ..JournalSettings::new(journal) };
         let mut journal = Replay::read(journal, SESSION).expect("what can be read is taken");
-        self.answers = AnswerRecords::of(&mut journal);
+        self.write_behind = WriteBehindRecords::of(&mut journal);
         let left = if mode == RecoveryMode::SameBoot { Vec::new() } else { journal.screen(&*mortal).await };
         let parts = DataParts::new(self.store.clone(), mortal, self.clock.clone(), SESSION, incarnation);
         self.path = DataPath::open(DataParts { settings: self.settings.clone(), journal: Some(journal), ..parts });
@@ -306,15 +306,15 @@ fn start(
     store: &Arc<dyn ObjectStore>,
     clock: &Arc<TestClock>,
     disk: &Arc<Disk>,
-    plant: bool,
-) -> Result<(Arc<DataPath>, AnswerRecords), JournalError> {
+    inject: bool,
+) -> Result<(Arc<DataPath>, WriteBehindRecords), JournalError> {
     let journal = disk.open()?;
     let incarnation: Incarnation = journal.begin_incarnation(BOOT)?;
     metadata.restart(incarnation);
     let mortal = Arc::new(Mortal { metadata: metadata.clone(), disk: disk.clone() });
-    let journal = JournalSettings { ignore_trunc_seq: plant.into(), ..JournalSettings::new(journal) };
+    let journal = JournalSettings { ignore_trunc_seq: inject.into(), ..JournalSettings::new(journal) };
     let mut journal = Replay::read(journal, SESSION)?;
-    let answers = AnswerRecords::of(&mut journal);
+    let write_behind = WriteBehindRecords::of(&mut journal);
     let parts = DataParts::new(store.clone(), mortal, clock.clone(), SESSION, incarnation);
-    Ok((DataPath::open(DataParts { settings: settings.clone(), journal: Some(journal), ..parts }), answers))
+    Ok((DataPath::open(DataParts { settings: settings.clone(), journal: Some(journal), ..parts }), write_behind))
 }

@@ -94,7 +94,7 @@ async fn a_file_that_somebody_changed_stays_in_the_journal() {
     assert_eq!(life.reboot(life.disk.image()).await, [F], "it can still be exported");
 }
 
-/// A commit and its answer take as many bytes as two of these writes: the fourth one would lie right behind them.
+/// A commit and its reply take as many bytes as two of these writes: the fourth one would lie right behind them.
 #[tokio::test(start_paused = true)]
 async fn what_lay_behind_the_damage_does_not_come_back_later() {
     let mut life = begin();

@@ -260,11 +260,11 @@ async fn a_fenced_session_leaves_its_bytes_in_the_journal() {
     assert_eq!(r.life.path.replayed().writes, 1, "they can be exported");
 }
 
-/// The planted bug of the kill tests does what it says; without it truncated bytes stay away.
+/// The injected bug of the kill tests does what it says; without it truncated bytes stay away.
 /// Checks: PROTOCOL 36.
 #[tokio::test(start_paused = true)]
-async fn truncated_bytes_come_back_only_with_the_planted_bug() {
-    for plant in [false, true] {
+async fn truncated_bytes_come_back_only_with_the_injected_bug() {
+    for inject in [false, true] {
         let mut r = Ring::new(4);
         r.write(A, 0, body(500, 1)).await.expect("write");
         let barrier = r.life.path.truncate_barrier(A, 0).await.expect("barrier");
@@ -273,11 +273,11 @@ async fn truncated_bytes_come_back_only_with_the_planted_bug() {
         r.life.metadata.set_size(A, 10).and_then(|_| r.life.metadata.set_size(A, 0)).expect("truncate");
         barrier.truncated(attr.trunc_seq + 1);
         drop(barrier);
-        r.life.plant = plant;
+        r.life.inject = inject;
         r.life.kill();
         let seen = r.life.path.read(A, 0, 1000).await.expect("read");
         r.life.path.sync_all().await.expect("sync");
-        assert_eq!((seen.len(), r.content(A).len()), if plant { (500, 500) } else { (0, 0) });
+        assert_eq!((seen.len(), r.content(A).len()), if inject { (500, 500) } else { (0, 0) });
     }
 }
 
@@ -292,6 +292,34 @@ async fn without_the_barrier_record_the_server_clips() {
     assert_eq!(r.life.path.replayed().writes, 1);
     r.life.path.sync_all().await.expect("sync");
     assert_eq!(r.content(A), b"");
+}
+
+/// The client is killed before the reply. The other file's writes turn the ring, which copies the clipped write.
+/// Checks: PROTOCOL 36.
+#[tokio::test(start_paused = true)]
+async fn a_replayed_write_never_passes_the_own_truncation() {
+    for (turns, is_executed) in [(0, true), (40, true), (0, false)] {
+        let mut r = Ring::new(4);
+        r.life.metadata.fall_behind();
+        r.life.metadata.set_size(A, 10).expect("grow");
+        r.write(A, 0, body(500, 1)).await.expect("write");
+        let barrier = r.life.path.truncate_barrier(A, 0).await.expect("barrier");
+        if is_executed {
+            r.life.metadata.set_size(A, 0).expect("truncate");
+        }
+        for i in 0..turns {
+            r.write(B, 0, body(30_000, i)).await.expect("write");
+            r.life.path.fsync(B).await.expect("fsync");
+        }
+        assert_eq!(r.stat(|s| s.copied.load(Relaxed)) > 0, turns > 0);
+        r.life.disk.kill();
+        drop(barrier);
+        r.life.restart().expect("restart");
+        assert_eq!(r.life.path.replayed().writes, 1);
+        assert!(turns > 0 || r.life.path.has_sent_truncation(A));
+        r.life.path.sync_all().await.expect("sync");
+        assert_eq!(r.content(A), if is_executed { Vec::new() } else { body(500, 1) }, "{turns} turns");
+    }
 }
 
 /// The caller of a hole punch is interrupted while its commit is on the way.
@@ -310,7 +338,7 @@ async fn an_abandoned_hole_is_finished_before_later_writes() {
     want[..100].fill(0);
     want[..50].copy_from_slice(&body(50, 2));
     assert_eq!(r.content(A), want);
-    assert_eq!(r.life.metadata.outstanding(), []);
+    assert!(r.life.metadata.outstanding().is_empty());
     r.life.kill();
     assert_eq!(r.life.path.replayed().intents, 0);
     r.life.path.sync_all().await.expect("sync");
@@ -335,7 +363,7 @@ async fn a_hole_that_takes_too_long_holds_later_writes_back() {
         .await
         .expect("goes on");
     r.life.path.fsync(A).await.expect("fsync");
-    assert_eq!(r.life.metadata.outstanding(), []);
+    assert!(r.life.metadata.outstanding().is_empty());
     let want = [body(50, 2), vec![0; 50], body(500, 1)[100..].to_vec()].concat();
     assert_eq!(r.content(A), want);
     r.life.kill();

@@ -1,4 +1,4 @@
-//! A disk that does not answer holds up the writes to it, and nothing else.
+//! A disk that does not respond holds up the writes to it, and nothing else.
 
 use super::{Disk, Life};
 use bytes::Bytes;
@@ -67,7 +67,7 @@ fn a_hung_disk_stops_neither_readers_nor_the_runtime() {
     assert!((1..=5).all(|i| life.metadata.content(Ino(i), &life.bodies) == BYTES));
 }
 
-/// The first reader of the kernel's requests waits for the disk with the file's queue locked. Questions about the file
+/// The first reader of the kernel's requests waits for the disk with the file's queue locked. Queries about the file
 /// must not cost the second one.
 /// Checks: SEMANTICS journal-disks.
 #[test]

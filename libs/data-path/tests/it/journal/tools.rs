@@ -3,7 +3,7 @@
 use super::{BOOT, MOUNT};
 use crate::rig::{TestClock, body};
 use fusefs_data_path::{
-    AnswerRecords, DataParts, DataPath, Replay, WriteContext,
+    DataParts, DataPath, Replay, WriteBehindRecords, WriteContext,
     journal::{self, Journal, JournalError, JournalSettings},
     object::MemoryStore,
     testing::ModelMetadata,
@@ -25,7 +25,7 @@ fn open(dir: &Path) -> Vec<File> {
     (0..4).map(open).collect()
 }
 
-/// A client process that was killed with pending bytes in two files, and an operation that it had answered.
+/// A client process that was killed with pending bytes in two files, and a write-behind operation.
 async fn pending(dir: &Path) {
     let files = journal::create_files(dir, 4, FILE).expect("create");
     Journal::format(&files, MOUNT, BOOT).expect("format");
@@ -36,7 +36,7 @@ async fn pending(dir: &Path) {
     [7, 8].iter().for_each(|i| _ = metadata.create(Ino(*i)));
     let (store, clock) = (MemoryStore::new(), Arc::new(TestClock::default()));
     let mut journal = Replay::read(JournalSettings::new(journal), SessionId(0xfeed)).expect("an empty journal");
-    AnswerRecords::of(&mut journal).append(Ino(9), b"create").expect("room");
+    WriteBehindRecords::of(&mut journal).append(Ino(9), b"create").expect("room");
     let parts = DataParts::new(store, metadata, clock, SessionId(0xfeed), incarnation);
     let path = DataPath::open(DataParts { journal: Some(journal), ..parts });
     for (ino, at, len) in [(7, 100, 50), (8, 0, 300_000), (7, 120, 10)] {
@@ -55,8 +55,8 @@ async fn people_can_list_export_and_discard() {
     let seen: Vec<_> = summary.files.iter().map(|f| (f.ino.0, f.writes, f.bytes, f.end)).collect();
     // A record holds at most a quarter of a file.
     assert_eq!(seen, [(7, 2, 60, 150), (8, 2, 300_000, 300_000)]);
-    let answers: Vec<_> = summary.answers.iter().map(|a| (a.number, a.ino.0, &a.payload[..])).collect();
-    assert_eq!(answers, [(1, 9, &b"create"[..])]);
+    let write_behind: Vec<_> = summary.write_behind.iter().map(|a| (a.number, a.ino.0, &a.payload[..])).collect();
+    assert_eq!(write_behind, [(1, 9, &b"create"[..])]);
     let out = dir.path().join("out");
     assert_eq!(journal::export(&open(dir.path()), &out).expect("export"), summary);
     let mut want = vec![0; 100];

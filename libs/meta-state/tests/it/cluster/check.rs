@@ -1,4 +1,4 @@
-//! Is there an order of the operations, compatible with real time, in which the reference gives the same answers and
+//! Is there an order of the operations, compatible with real time, in which the reference gives the same replies and
 //! ends in the same tree? Depth-first search with memory (Wing and Gong, 1993).
 
 use fusefs_meta_state::testing::Model;
@@ -8,7 +8,7 @@ use fusefs_types::{
 };
 use std::collections::BTreeSet;
 
-/// What was done and answered.
+/// An operation and its reply.
 #[derive(Clone, Debug)]
 pub enum What {
     Write(Write, FsResult<WriteReply>),

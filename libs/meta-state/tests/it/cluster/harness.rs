@@ -16,13 +16,12 @@ use delegates::{Alone, Lendings, Outcomes, Parcel};
 use super::check::{Event, What};
 use bytes::Bytes;
 use fusefs_meta_state::{
-    Asked, CallBacks, CommandOutcome, Faults, Holders, InternalReply, LEVEL, LogPos, Partition, PartitionConfig, Work,
-    WritePlan, fsck_volume, ops::quota::Stray, testing::Model,
+    Asked, CommandOutcome, Faults, InternalReply, LEVEL, LogPos, OpenFileTable, Partition, PartitionConfig, Recalls,
+    Work, WritePlan, fsck_volume, ops::quota::Stray, testing::Model,
 };
 use fusefs_types::{
     Extent, FileKind, FsError, FsResult, Hlc, Ino, KeyRange, Name, ObjectId, PartitionId, RangeKey, SessionId, Source,
     Token, VolumeId,
-    answered::BatchAnswer,
     command::{Body, Command},
     ids::{AckRange, Incarnation, MountId, OpId, Origin},
     ops::{
@@ -30,8 +29,9 @@ use fusefs_types::{
         WriteReply,
     },
     quota::QuotaStep,
-    stream::CallBack,
+    stream::Recall,
     txn::{Internal, TxnId, TxnPart, TxnStep},
+    write_behind::WriteBehindReply,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -193,7 +193,7 @@ enum Msg {
         order: u64,
     },
     Quota {
-        top: Ino,
+        root_dir: Ino,
         remove: bool,
     },
     Enlist {
@@ -201,7 +201,7 @@ enum Msg {
         stray: Stray,
         at: trees::Enlist,
     },
-    /// Questions and answers about open files; no inodes = everything.
+    /// Queries and replies about open files; no inodes = everything.
     Ask {
         from: usize,
         term: u64,
@@ -222,7 +222,7 @@ enum Msg {
         inos: Vec<Ino>,
         order: u64,
     },
-    /// What a client has answered by itself, and what the partition says to that.
+    /// A client's write-behind operations, and the partition's reply to them.
     Batch {
         to: usize,
         parcel: Box<Parcel>,
@@ -230,12 +230,12 @@ enum Msg {
     Heard {
         from: usize,
         parcel: Box<Parcel>,
-        answer: BatchAnswer,
+        reply: WriteBehindReply,
     },
-    CallBack {
+    Recall {
         from: usize,
         session: SessionId,
-        asked: CallBack,
+        asked: Recall,
     },
     /// A leader enters open files behind the batch that they came with.
     LateOpens {
@@ -259,7 +259,7 @@ impl Msg {
             Msg::Reply { from, .. } | Msg::Txn { from, .. } | Msg::Walk { from, .. } | Msg::Ask { from, .. } => {
                 *from == i
             }
-            Msg::Enlist { from, .. } | Msg::Heard { from, .. } | Msg::CallBack { from, .. } => *from == i,
+            Msg::Enlist { from, .. } | Msg::Heard { from, .. } | Msg::Recall { from, .. } => *from == i,
             Msg::Batch { to, .. } | Msg::LateOpens { to, .. } => *to == i,
             Msg::End { .. } => false, // the master keeps asking
         }
@@ -275,8 +275,9 @@ impl Msg {
 
 struct Node {
     p: Partition,
-    holders: Holders,
-    call_backs: CallBacks,
+    open_files: OpenFileTable,
+    recalls: Recalls,
+    revoker: delegates::Revoker,
     term: u64,
     log: Vec<(LogPos, Command)>,
     waiters: BTreeMap<TxnId, (SessionId, OpId)>,
@@ -341,13 +342,12 @@ impl Cluster {
     pub fn new(seed: u64, weather: Weather, faults: Faults, scripts: Vec<VecDeque<Step>>) -> Cluster {
         let nodes = (0..PARTS).map(|i| {
             let mut p = Partition::new(config(i)).unwrap();
-            p.plant(faults);
-            let mut holders = Holders::default();
-            holders.plant(faults);
-            holders.enter(1, Hlc(0));
-            let mut call_backs = CallBacks::with_timeout(p.id(), fusefs_types::limits::REVOKE_AFTER_MS);
-            call_backs.enter(1, 0);
-            Node { p, holders, call_backs, term: 1, log: Vec::new(), waiters: BTreeMap::new() }
+            p.inject(faults);
+            let mut open_files = OpenFileTable::default();
+            open_files.inject(faults);
+            open_files.enter(1, Hlc(0));
+            let (recalls, revoker) = (Recalls::new(p.id()), delegates::Revoker::default());
+            Node { p, open_files, recalls, revoker, term: 1, log: Vec::new(), waiters: BTreeMap::new() }
         });
         let mut c = Cluster {
             nodes: nodes.collect(),
@@ -465,10 +465,10 @@ impl Cluster {
             CommandOutcome::Internal(reply) => reply,
             other => return Err(format!("odd outcome {other:?}")),
         };
-        if let Ok(InternalReply::Answer { op: Some(_), result }) = &reply {
+        if let Ok(InternalReply::Reply { op: Some(_), result }) = &reply {
             self.count(format!("transaction: {}", result.as_ref().map_or_else(|e| format!("{e:?}"), short)));
         }
-        if let Ok(InternalReply::Answer { op: Some(txn), result }) = &reply
+        if let Ok(InternalReply::Reply { op: Some(txn), result }) = &reply
             && let Some((session, op)) = self.begun.get(txn).copied()
         {
             self.learn(i, session, op, result)?;
@@ -478,7 +478,7 @@ impl Cluster {
         }
         Ok(reply)
     }
-    /// What a partition answered about an operation must never change.
+    /// A partition's reply to an operation must never change.
     fn learn(&mut self, i: usize, session: SessionId, op: OpId, result: &FsResult<WriteReply>) -> Check {
         if result.is_ok() && self.fenced.contains(&(session, i)) {
             return Err(format!("{op:?} had an effect after the end of its session"));
@@ -505,7 +505,7 @@ impl Cluster {
     fn spills(&mut self, i: usize, write: &Write) -> bool {
         let p = &self.nodes[i].p;
         let is_new = matches!(write, Write::Create(x) if p.find(x.parent, &x.name).is_none());
-        is_new && p.level() >= fusefs_types::ops::GROWTH_LEVEL && self.random(3) == 0
+        is_new && p.level() >= fusefs_types::ops::FLOOR_LEVEL && self.random(3) == 0
     }
     fn request(&mut self, i: usize, caller: Caller, write: Write) -> Check {
         let (session, op) = (caller.session, caller.op);
@@ -527,7 +527,7 @@ impl Cluster {
                     self.nodes[i].waiters.insert(txn, (session, op));
                     return Ok(());
                 }
-                Ok(InternalReply::Answer { result, .. }) => result,
+                Ok(InternalReply::Reply { result, .. }) => result,
                 Ok(other) => return Err(format!("odd reply {other:?}")),
                 Err(FsError::TooOld) => return Ok(()),
                 Err(e) => Err(e),
@@ -581,7 +581,7 @@ impl Cluster {
                     }
                     self.pool.push(Msg::Propose { to: i, command: Internal::ObjectsDeleted { objects } });
                 }
-                Work::CallBack(lent) => self.call_back(i, lent),
+                Work::Recall(delegated) => self.recall(i, delegated),
             }
         }
         self.judge(i);
@@ -622,7 +622,7 @@ impl Cluster {
                     self.pool.push(Msg::End { to, session });
                 } else {
                     self.fenced.insert((session, to));
-                    self.nodes[to].holders.end(session);
+                    self.nodes[to].open_files.end(session);
                 }
             }
             Msg::Propose { to, command } => {
@@ -633,11 +633,11 @@ impl Cluster {
             }
             Msg::Txn { from, msg } => self.txn(from, msg)?,
             Msg::Walk { from, txn, moved, at, more } => self.walk(from, txn, (moved, at), more),
-            Msg::Quota { top, remove } => self.go_on_with_quota(top, remove)?,
+            Msg::Quota { root_dir, remove } => self.go_on_with_quota(root_dir, remove)?,
             Msg::Enlist { from, stray, at } => self.enlist(from, stray, at)?,
             Msg::Batch { to, parcel } => self.take_batch(to, parcel)?,
-            Msg::Heard { from, parcel, answer } => self.hear(from, &parcel, &answer),
-            Msg::CallBack { from, session, asked } => self.called_back(from, session, asked),
+            Msg::Heard { from, parcel, reply } => self.hear(from, &parcel, &reply),
+            Msg::Recall { from, session, asked } => self.recalled(from, session, asked),
             Msg::LateOpens { to, parcel } => self.enter_opens(to, &parcel)?,
             other => self.holding(other)?,
         }
@@ -655,12 +655,12 @@ impl Cluster {
         {
             self.counted_links(call, *ino);
         }
-        let answer = self.internal(to, Internal::Txn(msg))?;
-        if let (Err(FsError::Conflict), TxnStep::Prepare(part) | TxnStep::Execute(part)) = (&answer, &asked) {
+        let response = self.internal(to, Internal::Txn(msg))?;
+        if let (Err(FsError::Conflict), TxnStep::Prepare(part) | TxnStep::Execute(part)) = (&response, &asked) {
             self.wait_for(to, Asked::Part(part), None);
         }
-        self.count(format!("{step}: {}", answer.as_ref().map_or_else(|e| format!("{e:?}"), |_| "ok".into())));
-        let command = match (answer, asks) {
+        self.count(format!("{step}: {}", response.as_ref().map_or_else(|e| format!("{e:?}"), |_| "ok".into())));
+        let command = match (response, asks) {
             (Err(FsError::TooOld), _) => return Ok(()),
             (Ok(InternalReply::Part(reply)), true) => Internal::TxnPrepared { txn, part, result: Ok(reply) },
             (Err(e), true) => Internal::TxnPrepared { txn, part, result: Err(e) },
@@ -697,15 +697,15 @@ impl Cluster {
         self.nodes[i].waiters.clear();
         self.nodes[i].term += 1;
         let (term, last) = (self.nodes[i].term, self.nodes[i].p.last());
-        self.nodes[i].holders.enter(term, last);
-        let now_ms = self.outcomes.now_ms();
-        self.nodes[i].call_backs.enter(term, now_ms);
+        self.nodes[i].open_files.enter(term, last);
+        self.nodes[i].recalls = Recalls::new(self.nodes[i].p.id());
+        self.nodes[i].revoker = delegates::Revoker::default();
         if self.random(2) == 0 {
             let mut bytes = Vec::new();
             self.nodes[i].p.write_to(&mut bytes).unwrap();
             let mut p = Partition::read_from(&mut &bytes[..]).unwrap();
             assert_eq!(p.digest(), self.nodes[i].p.digest());
-            p.plant(self.faults);
+            p.inject(self.faults);
             self.nodes[i].p = p;
         }
         self.pool.retain(|m| !m.touches(i));
@@ -788,7 +788,7 @@ impl Cluster {
         let to = self.owner(write.route());
         let order = self.order(n);
         let c = &self.clients[n];
-        // Everything before the present operation has been answered.
+        // Everything before the present operation has had its reply.
         let acks = if op.number > 1 && op.number.is_multiple_of(3) {
             vec![AckRange { mount: op.mount, origin: op.origin, first: 1, last: op.number - 1 }]
         } else {
@@ -849,8 +849,8 @@ impl Cluster {
                 return Ok(());
             }
             Step::Quota { dir: d, remove } => {
-                let top = dir(self, *d);
-                self.start_quota(top, *remove);
+                let root_dir = dir(self, *d);
+                self.start_quota(root_dir, *remove);
                 return Ok(());
             }
             Step::Sleep { turns } => {
@@ -926,7 +926,7 @@ impl Cluster {
             self.pool.push(Msg::Open { to, session, token, ino, order });
             return Ok(());
         }
-        let (ino, question) = match &read {
+        let (ino, query) = match &read {
             Step::Lookup { dir, name: m } => {
                 let parent = self.dir(n, *dir);
                 (parent, Read::Lookup { parent, name: name(*m), lease: false })
@@ -935,8 +935,8 @@ impl Cluster {
             other => return Err(format!("not a read: {other:?}")),
         };
         let at = self.owner(ino.into());
-        let Some((answer, told)) = self.answer_to(n, at, &question)? else { return Ok(()) };
-        let what = match (read, answer) {
+        let Some((reply, told)) = self.answer_to(n, at, &query)? else { return Ok(()) };
+        let what = match (read, reply) {
             (Step::Lookup { name: m, .. }, Ok(ReadReply::Entry { entry, .. })) => {
                 What::Lookup(ino, name(m), entry.map(|(i, _)| i.0))
             }
@@ -1052,7 +1052,7 @@ impl Cluster {
     /// Whether nothing is left to do, but for messages on their way.
     fn rests(&self) -> bool {
         let running = self.nodes.iter().any(|n| n.p.txn_counts() != (0, 0) || !n.p.work().is_empty());
-        !self.busy() && !running && !self.leaks() && self.lent().is_empty()
+        !self.busy() && !running && !self.leaks() && self.delegated_dir().is_empty()
     }
     /// Delivers what is on its way without new work, since holders of deleted files are asked again and again. Returns
     /// whether everything still rests.
@@ -1074,7 +1074,7 @@ impl Cluster {
             let harmless = match &msg {
                 Msg::Walk { .. } | Msg::Ask { .. } | Msg::Reply { .. } | Msg::Apply { .. } | Msg::Born { .. } => false,
                 Msg::Heard { .. } | Msg::LateOpens { .. } => false,
-                // A request whose session lives and whose reply was not acknowledged is answered from the table.
+                // A request whose session lives and whose reply was not acknowledged is served from the table.
                 _ => true,
             };
             if harmless && !matches!(msg, Msg::End { .. }) {
@@ -1086,7 +1086,7 @@ impl Cluster {
     }
     fn repeat(&mut self, msg: Msg) -> Check {
         match msg {
-            // The answer of an old message goes nowhere: its transaction is finished.
+            // The reply to an old message goes nowhere: its transaction is finished.
             Msg::Txn { msg, .. } => {
                 let to = self.owner(msg.route());
                 _ = self.internal(to, Internal::Txn(msg))?;
@@ -1128,7 +1128,7 @@ impl Cluster {
                 || nodes.iter().any(|n| n.p.list_objects(id.session, id.incarnation, None, usize::MAX).contains(id))
         });
     }
-    /// Operations of killed clients count if a partition has answered them.
+    /// Operations of killed clients count if a partition has replied to them.
     pub fn complete_history(&mut self) {
         for (session, op, from, write) in std::mem::take(&mut self.abandoned) {
             if let Some((to, result)) = self.truth.get(&(session, op))

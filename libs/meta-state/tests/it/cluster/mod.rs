@@ -33,8 +33,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Few inodes, one client that changes them, two that ask all the time: looks for answers that depend on a transaction
-/// that is half done.
+/// Few inodes, one client that changes them, two that query all the time: looks for replies that depend on a
+/// transaction that is half done.
 fn narrow_scripts() -> impl Strategy<Value = Vec<Vec<Step>>> {
     let (file, dir, name) = (0..2u8, 0..3u8, 0..2u8);
     let change = prop_oneof![
@@ -273,7 +273,7 @@ fn quotas_come_and_go_over_partitions() {
     }
 }
 
-/// Trees, quotas, answers and open files are the same with a trash, and nothing is left when it is empty.
+/// Trees, quotas, replies and open files are the same with a trash, and nothing is left when it is empty.
 /// Checks: SEMANTICS trash.
 #[test]
 fn partitions_that_keep_removed_names_behave_like_one_tree() {
@@ -333,7 +333,7 @@ fn checks_come_to_an_end_while_partitions_work() {
     assert!(all.get("check").is_some_and(|n| *n > 20), "{checks:?}");
 }
 
-/// The check that goes page by page sees damage whenever the one in memory does: damage that is sure, and what planted
+/// The check that goes page by page sees damage whenever the one in memory does: damage that is sure, and what injected
 /// bugs do to volumes.
 #[test]
 #[ignore = "full: a long random run"]
@@ -414,7 +414,7 @@ fn cases(n: u32, scripts: impl Strategy<Value = Vec<Vec<Step>>>) -> impl Iterato
     (0..n).map(move |n| (u64::from(n) * 77 + 5, scripts.new_tree(&mut runner).unwrap().current()))
 }
 
-/// The harness finds a planted bug within a number of cases. Without the bug it finds nothing wrong with the same case.
+/// The harness finds an injected bug within a number of cases. Without the bug it finds nothing wrong with that case.
 fn is_caught(faults: Faults, cases_max: u32) {
     is_caught_by(faults, cases_max, scripts());
 }
@@ -548,7 +548,7 @@ fn delegate_step() -> impl Strategy<Value = Step> {
 }
 
 /// Four names in the two directories that all clients work in, and clients that are away for long: others get the
-/// directories meanwhile and change the same names, and what was answered before comes late.
+/// directories meanwhile and change the same names, and earlier write-behind operations come late.
 fn away_step() -> impl Strategy<Value = Step> {
     let (dir, name) = (3..5u8, 0..2u8);
     prop_oneof![
@@ -567,7 +567,7 @@ fn delegate_scripts() -> impl Strategy<Value = Vec<Vec<Step>>> {
     prop_oneof![scripts(delegate_step().boxed()), scripts(away_step().boxed())]
 }
 
-/// Runs one case in which clients answer by themselves where they can.
+/// Runs one case in which clients reply locally where they can.
 fn run_delegating(
     seed: u64,
     scripts: &[Vec<Step>],
@@ -575,7 +575,7 @@ fn run_delegating(
 ) -> Result<BTreeMap<String, u64>, String> {
     let mut c = cluster(seed, scripts, faults);
     // The oracle knows one tree, which a merge with conflict names leaves. `crate::merge` tests those.
-    c.raise_to(fusefs_types::ops::MERGE_LEVEL - 1)?;
+    c.raise_to(fusefs_meta_state::Behaviour::Merges.level() - 1)?;
     c.delegate(bug)?;
     judge(c, faults)
 }
@@ -626,7 +626,7 @@ fn delegations_begin_and_end_in_all_ways() {
     }
 }
 
-/// As [`is_caught`], with clients that answer by themselves.
+/// As [`is_caught`], with clients that reply locally.
 fn is_noticed(bugs: (Faults, Option<Bug>)) {
     let found = cases(3000, delegate_scripts()).enumerate().find_map(|(n, (seed, scripts))| {
         let result = std::panic::catch_unwind(|| run_delegating(seed, &scripts, bugs));
@@ -664,7 +664,7 @@ fn operations_that_count_behind_a_gap_are_noticed() {
 /// Checks: PROTOCOL 61.
 #[test]
 fn a_mark_that_is_not_kept_is_noticed() {
-    is_noticed((Faults { forgets_mark: true, ..Faults::default() }, None));
+    is_noticed((Faults { forgets_watermark: true, ..Faults::default() }, None));
 }
 
 /// Checks: PROTOCOL 61.

@@ -147,7 +147,7 @@ fn an_ended_session_stays_ended() {
 
 /// The leader of term 1 frees all orphans, because no session holds them.
 fn free(r: &mut Rig) -> FsResult<InternalReply> {
-    let inos = r.p.nameless(Ino(0), 1000).0.iter().map(|orphan| orphan.ino).collect();
+    let inos = r.p.list_orphans(Ino(0), 1000).0.iter().map(|orphan| orphan.ino).collect();
     r.internal(Internal::FreeUnheld { inos, term: 1 })
 }
 

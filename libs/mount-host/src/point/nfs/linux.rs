@@ -24,7 +24,7 @@ pub fn is_in_use(export: &str) -> io::Result<bool> {
     Ok(has_client || mountinfo::read()?.iter().any(|line| export_of(&line.source) == Some(export)))
 }
 
-/// Mounts the export of the server at this address, which must be answering.
+/// Mounts the export of the server at this address, which must be serving.
 pub fn mount(
     settings: &MountSettings,
     point: &Path,

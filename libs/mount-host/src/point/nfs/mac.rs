@@ -51,7 +51,7 @@ fn options_at(settings: &MountSettings, port: impl std::fmt::Display, cached: Du
     format!("{},rsize={BLOCK_BYTES},wsize={BLOCK_BYTES},{}", common_options(port, cached), own.join(","))
 }
 
-/// Mounts the export of the server at this address, which must be answering. Any user may, at a directory of their own.
+/// Mounts the export of the server at this address, which must be serving. Any user may, at a directory of their own.
 pub fn mount(
     settings: &MountSettings,
     point: &Path,

@@ -3,7 +3,7 @@
 use super::*;
 use fusefs_meta_state::fsck::{CheckReport, CheckStep, VolumeCheck};
 use fusefs_types::{
-    check::{CheckAnswer, Mend},
+    check::{CheckReply, Mend},
     cluster::{PartitionInfo, VolumeMap},
 };
 
@@ -40,13 +40,13 @@ impl Cluster {
         match check.step() {
             CheckStep::Map => check.take_map(&self.map()),
             CheckStep::Pause => {}
-            CheckStep::Ask(partition, question) => {
+            CheckStep::Ask(partition, query) => {
                 let node = self.nodes.iter().find(|n| n.p.id() == partition).ok_or(FsError::NotFound)?;
-                let answer = node.p.check(&question);
-                if let CheckAnswer::Inodes(page) = &answer {
+                let reply = node.p.check(&query);
+                if let CheckReply::Inodes(page) = &reply {
                     seen.extend(page.rows.iter().map(|i| i.ino));
                 }
-                check.take(answer)?;
+                check.take(reply)?;
             }
             CheckStep::Done => return Ok(false),
         }
@@ -65,11 +65,11 @@ impl Cluster {
         let links = Mend::SetLinks { ino, change, links, parent, private: false };
         self.internal(0, Internal::Mend(links))?.map(drop).map_err(|e| e.to_string())
     }
-    /// From now on a check goes on all the time, a question per tick.
+    /// From now on a check runs all the time, with one query per tick.
     pub fn check_all_the_time(&mut self) {
         self.checking = Some(Checking::begin());
     }
-    /// The next question of the check that goes on. The volume is sound, so it must find nothing.
+    /// The next query of the running check. The volume is sound, so it must find nothing.
     pub(super) fn check_on(&mut self) -> Check {
         let Some(mut checking) = self.checking.take() else { return Ok(()) };
         match self.advance(&mut checking) {

@@ -1,23 +1,22 @@
-//! Clients that have directories for themselves and answer there at once (`docs/design/delegations.md`). The
-//! shadow and the table of the leader are the product's. What a client and a metanode do around them is here once more,
-//! as short as it can be.
+//! Clients that have delegated directories and reply there at once (`docs/design/delegations.md`). The shadow and the
+//! leader's table are the product's. What a client and a metanode do around them is repeated here, as briefly as
+//! possible. Leaders revoke as those of earlier releases did, since their logs must still replay.
 //!
-//! The oracle: a name takes effect when the client answers. Questions by number ask no delegate, and may see an earlier
-//! state. What a revoked delegate had not sent takes effect when the partition hears of it, or a suffix of it never
-//! does; then what the client has seen of it does not count either.
+//! The oracle: a name takes effect when the client acknowledges it. Queries by number ask no delegate, and may see an
+//! earlier state. What a revoked delegate had not sent takes effect when the partition receives it, or a suffix of it
+//! never does; then what the client has seen of it does not count either.
 //!
-//! A delegate also removes names of files that others know. Until the partition hears of that, others link to such a
+//! A delegate also removes names of files that others know. Until the partition learns of that, others link to such a
 //! file by its number, and the partition counts its links otherwise than clients do. These counts are not judged.
 //!
 //! No client uses the number of an inode before it could have found its name.
 
 use super::*;
-use fusefs_meta_state::{Lent, Shadow, ShadowAnswer};
+use fusefs_meta_state::{DelegatedDir, Shadow, ShadowReply};
 use fusefs_types::{
-    Attr,
-    answered::{AnsweredBatch, AnsweredBody, AnsweredOp, DelegationEnd},
-    limits,
+    Attr, limits,
     ops::{Delegate, DelegateEmpty, Delegated, DirEntry, NLINK_UNKNOWN},
+    write_behind::{DelegationEnd, WriteBehindBatch, WriteBehindBody, WriteBehindOp},
 };
 
 /// Time that a tick takes.
@@ -25,16 +24,39 @@ const TICK_MS: u64 = 50;
 /// Most operations that a client sends at once.
 const BATCH: usize = 4;
 
+/// When a leader revokes a silent delegate. It remembers one term.
+#[derive(Default)]
+pub(super) struct Revoker {
+    heard_ms: BTreeMap<u64, u64>,
+    /// Delegations that are being revoked, and when that was proposed last.
+    doomed: BTreeMap<u64, u64>,
+}
+
+impl Revoker {
+    /// False: nothing of the delegate is accepted until the log has the revocation.
+    fn hears(&mut self, delegation: u64, now_ms: u64) -> bool {
+        self.heard_ms.insert(delegation, now_ms);
+        !self.doomed.contains_key(&delegation)
+    }
+    /// Whether a waiting request has the revocation proposed now.
+    fn is_due(&mut self, delegation: u64, now_ms: u64) -> bool {
+        let silent_at = *self.heard_ms.entry(delegation).or_insert(now_ms) + limits::DELEGATION_TIMEOUT_MS_MIN;
+        let is_due = now_ms >= self.doomed.get(&delegation).map_or(silent_at, |at| at + 1_000);
+        self.doomed.extend(is_due.then_some((delegation, now_ms)));
+        is_due
+    }
+}
+
 /// Bugs of clients and leaders. Those of partitions are in [`Faults`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// The next client process goes on before it has sent what the last one had answered.
+    /// The next client process goes on before it has sent the write-behind operations of the last one.
     NoGate,
-    /// A client answers in directories that it has returned.
+    /// A client replies locally in directories that it has returned.
     KeepsReturned,
-    /// A client believes in its delegation however long it has heard nothing.
+    /// A client believes in its delegation however long it has received nothing.
     Believes,
-    /// The leader hears of open files behind the batch that may remove them.
+    /// The leader learns of open files after the batch that may remove them.
     LateOpens,
     /// A client forgets that a number was used.
     NumbersTwice,
@@ -49,8 +71,8 @@ struct Lending {
     shadow: Option<Shadow>,
     /// Place of the first operation in the journal.
     first: u64,
-    journal: VecDeque<AnsweredOp>,
-    /// When the last request was sent that was answered.
+    journal: VecDeque<WriteBehindOp>,
+    /// When the last request that got a reply was sent.
     proven_ms: u64,
 }
 
@@ -64,11 +86,11 @@ impl Lending {
     }
 }
 
-/// What a client has for itself.
+/// What is delegated to a client.
 #[derive(Default)]
 pub(super) struct Lendings {
     by_partition: BTreeMap<usize, Lending>,
-    /// Files that it has opened without a word to their leader, and the number of the call that did so.
+    /// Files that it has opened without notifying their leader, and the number of the call that did so.
     pub untold: BTreeMap<Ino, u64>,
     /// When the present request was sent first.
     pub begun_ms: u64,
@@ -77,7 +99,7 @@ pub(super) struct Lendings {
 }
 
 impl Lendings {
-    /// Whether something was answered, or has ended, that the partition does not know of.
+    /// Whether something was acknowledged locally, or has ended, that the partition does not know of.
     pub fn are_pending(&self) -> bool {
         self.by_partition.values().any(|l| l.shadow.is_none() || !l.journal.is_empty())
     }
@@ -86,23 +108,23 @@ impl Lendings {
 /// A batch on its way.
 #[derive(Clone, Debug)]
 pub(super) struct Parcel {
-    batch: AnsweredBatch,
+    batch: WriteBehindBatch,
     opened: Vec<Ino>,
     order: u64,
     sent_ms: u64,
 }
 
-/// What was answered under a delegation, and not applied yet.
+/// Write-behind operations of a delegation that are not applied yet.
 #[derive(Default)]
 struct Told {
     session: Option<SessionId>,
-    mark: u64,
+    watermark: u64,
     revoked: bool,
     /// With the place up to which the partition must have come.
     events: Vec<(u64, Event)>,
 }
 
-/// What only the harness knows of answered operations.
+/// What only the harness knows of write-behind operations.
 #[derive(Default)]
 pub(super) struct Outcomes {
     /// Clients ask for directories.
@@ -111,7 +133,7 @@ pub(super) struct Outcomes {
     pub ticks: u64,
     /// By partition and number of the delegation.
     told: BTreeMap<(usize, u64), Told>,
-    /// Inodes of which the partition has not heard.
+    /// Inodes of which the partition has not learned.
     unborn: BTreeSet<Ino>,
     /// Inodes that only this session can have found, and the delegation under which it has made them.
     secret: BTreeMap<Ino, (SessionId, u64)>,
@@ -128,7 +150,7 @@ impl Outcomes {
     pub fn is_unborn(&self, ino: Ino) -> bool {
         self.unborn.contains(&ino)
     }
-    /// An answer as far as the reference can judge it.
+    /// A reply as far as the reference can judge it.
     pub fn judged(&self, call: (SessionId, OpId), mut result: FsResult<WriteReply>) -> FsResult<WriteReply> {
         match &mut result {
             _ if !self.miscounted.contains(&call) => {}
@@ -140,10 +162,10 @@ impl Outcomes {
     }
 }
 
-/// What becomes of a step that a client may do by itself.
+/// What becomes of a step that a client may do locally.
 pub(super) enum Alone {
     Done,
-    /// The client has to hear from the partition first.
+    /// The client needs a reply from the partition first.
     Wait,
     /// The partition does it.
     Ask,
@@ -204,7 +226,7 @@ impl Cluster {
         let read = Read::GetAttr { ino: dir };
         self.shadow(n, self.owner(dir.into())).is_some_and(|s| s.read(self.clients[n].session, &read).is_some())
     }
-    /// Directories that the client has for itself, in which the inode has a name.
+    /// Directories that are delegated to the client, and in which the inode has a name.
     fn homes(&self, n: usize, ino: Ino) -> Vec<Ino> {
         let session = self.clients[n].session;
         let Some(shadow) = self.shadow(n, self.owner(ino.into())) else { return Vec::new() };
@@ -216,11 +238,11 @@ impl Cluster {
         self.dirs.iter().copied().filter(is_home).collect()
     }
 
-    /// Answers a mutation by itself, if the client can.
+    /// Acknowledges a mutation locally, if the client can.
     pub(super) fn alone(&mut self, n: usize, write: &Write) -> Check<Alone> {
         let i = self.owner(write.route());
-        let answer = self.shadow(n, i).and_then(|shadow| shadow.answer(Hlc(self.now + 1), write));
-        let Some(ShadowAnswer { after, result, op, .. }) = answer else { return Ok(Alone::Ask) };
+        let reply = self.shadow(n, i).and_then(|shadow| shadow.reply(Hlc(self.now + 1), write));
+        let Some(ShadowReply { after, result, op, .. }) = reply else { return Ok(Alone::Ask) };
         if !self.is_believed(n, i) {
             return Ok(Alone::Wait);
         }
@@ -236,7 +258,7 @@ impl Cluster {
             l.shadow = Some(after);
         }
         l.journal.extend(op);
-        let (number, place) = (l.number, l.last());
+        let (number, sequence) = (l.number, l.last());
         if makes != Ino(0) {
             self.outcomes.unborn.insert(makes);
             self.outcomes.secret.insert(makes, (session, number));
@@ -244,17 +266,17 @@ impl Cluster {
         self.know(&result);
         self.born(n, write, &result)?;
         let what = What::Write(write.clone(), result);
-        self.saw(i, Some((number, place)), Event { from: self.now, to: self.now, what });
+        self.saw(i, Some((number, sequence)), Event { from: self.now, to: self.now, what });
         Ok(Alone::Done)
     }
-    /// Opens a file without a word to its leader, if the client can.
+    /// Opens a file without notifying its leader, if the client can.
     pub(super) fn open_alone(&mut self, n: usize, ino: Ino) -> Alone {
         let (i, session) = (self.owner(ino.into()), self.clients[n].session);
         let read = Read::Open { ino, write: false, name: None, beyond: None };
         match self.shadow(n, i).and_then(|shadow| shadow.read(session, &read)) {
             Some(_) if !self.is_believed(n, i) => Alone::Wait,
-            Some(answer) => {
-                if answer.is_ok() {
+            Some(reply) => {
+                if reply.is_ok() {
                     let order = self.order(n);
                     self.clients[n].open.insert(ino);
                     self.clients[n].lendings.untold.insert(ino, order);
@@ -266,39 +288,39 @@ impl Cluster {
             None => Alone::Ask,
         }
     }
-    /// Answers a question, by the client itself or by the partition. With it comes what the client's answer stands on:
-    /// a delegation and a place in it. None: the client asks again.
+    /// Serves a query, locally or at the partition. With the reply comes what a local reply depends on: a delegation
+    /// and a sequence number in it. None: the client asks again.
     pub(super) fn answer_to(
         &mut self,
         n: usize,
         at: usize,
-        question: &Read,
+        query: &Read,
     ) -> Check<Option<(FsResult<ReadReply>, Option<(u64, u64)>)>> {
         let (session, token) = (self.clients[n].session, self.clients[n].token);
-        if let Some(answer) = self.shadow(n, at).and_then(|shadow| shadow.read(session, question)) {
+        if let Some(reply) = self.shadow(n, at).and_then(|shadow| shadow.read(session, query)) {
             let believed = self.is_believed(n, at);
             self.now += 1;
             let l = self.clients[n].lendings.by_partition.get(&at).filter(|_| believed);
-            return Ok(l.map(|l| (answer, Some((l.number, l.last())))));
+            return Ok(l.map(|l| (reply, Some((l.number, l.last())))));
         }
         if self.is_pending(n) {
             return Ok(None);
         }
-        let answer = self.nodes[at].p.read(session, question);
+        let reply = self.nodes[at].p.read(session, query);
         self.now += 1;
-        match answer {
-            Err(FsError::Conflict) => self.wait_for(at, Asked::Read(question), Some(session)),
+        match reply {
+            Err(FsError::Conflict) => self.wait_for(at, Asked::Read(query), Some(session)),
             Err(FsError::NotAttached) => _ = self.internal(at, Internal::Attach { session, token })?,
-            answer => return Ok(Some((answer, None))),
+            reply => return Ok(Some((reply, None))),
         }
         Ok(None)
     }
-    /// Notes what a client was told. What it has answered by itself counts when the partition has come so far.
+    /// Notes a reply that a client got. A local reply counts when the partition has come that far.
     pub(super) fn saw(&mut self, at: usize, told: Option<(u64, u64)>, event: Event) {
-        if let Some((delegation, place)) = told {
+        if let Some((delegation, sequence)) = told {
             let told = self.outcomes.told.entry((at, delegation)).or_default();
-            if place > told.mark {
-                return told.events.push((place, event));
+            if sequence > told.watermark {
+                return told.events.push((sequence, event));
             }
         }
         let mut event = event;
@@ -306,14 +328,14 @@ impl Cluster {
             return;
         }
         if let (What::Nlink(..), None) = (&event.what, told) {
-            // The partition may lack what was answered since then.
+            // The partition may lack what was acknowledged locally since then.
             let pending = self.outcomes.told.range((at, 0)..=(at, u64::MAX)).flat_map(|(_, told)| &told.events);
             event.from = pending.map(|(_, event)| event.to).fold(event.from, u64::min);
         }
         self.history.push(event);
     }
 
-    /// Whether the client has to send what it has answered, before it asks a partition.
+    /// Whether the client has to send its write-behind operations before it asks a partition.
     fn is_pending(&self, n: usize) -> bool {
         let gate = self.outcomes.bug != Some(Bug::NoGate);
         gate && self.clients[n].lendings.by_partition.values().any(|l| !l.journal.is_empty())
@@ -344,7 +366,7 @@ impl Cluster {
         }
         !self.is_pending(n)
     }
-    /// The question for a directory that the client wants to have before it does this. Not always.
+    /// The request for a directory that the client wants delegated before it does this. It does not always ask.
     pub(super) fn wants(&mut self, n: usize, write: &Write) -> Option<Write> {
         let dir = match write {
             Write::Create(x) => x.parent,
@@ -368,7 +390,7 @@ impl Cluster {
         }
         Some(Write::Delegate(Delegate { dir, known }))
     }
-    /// What a client takes from an answer of a partition.
+    /// What a client takes from a partition's reply.
     pub(super) fn learn_at_client(&mut self, n: usize, from: usize, write: &Write, result: &FsResult<WriteReply>) {
         match (write, result) {
             (Write::Delegate(x), Ok(WriteReply::Delegated(given))) => self.given(n, from, x.known, given),
@@ -401,7 +423,7 @@ impl Cluster {
                 return; // it has ended since
             }
             let shadow = Some(Shadow::new(config(from), session, given));
-            let (number, first, journal) = (given.delegation, given.mark + 1, VecDeque::new());
+            let (number, first, journal) = (given.delegation, given.watermark + 1, VecDeque::new());
             all.insert(from, Lending { number, shadow, first, journal, proven_ms });
         }
         let Some(l) = all.get_mut(&from) else { return };
@@ -443,19 +465,19 @@ impl Cluster {
     fn give_back(&mut self, n: usize, dir: Ino, keeps: bool) {
         let (i, told) = (self.owner(dir.into()), Hlc(self.now));
         let Some(l) = self.clients[n].lendings.by_partition.get_mut(&i) else { return };
-        let body = AnsweredBody::Return(dir);
+        let body = WriteBehindBody::Return(dir);
         if let Some(shadow) = &mut l.shadow
             && !l.journal.iter().any(|op| op.body == body)
         {
             if !keeps {
                 shadow.forget(dir);
             }
-            l.journal.push_back(AnsweredOp { told, makes: Ino(0), print: 0, found: Vec::new(), body });
+            l.journal.push_back(WriteBehindOp { told, makes: Ino(0), print: 0, found: Vec::new(), body });
             self.count("a directory is returned");
         }
     }
     /// A leader asks for directories.
-    pub(super) fn called_back(&mut self, from: usize, session: SessionId, asked: CallBack) {
+    pub(super) fn recalled(&mut self, from: usize, session: SessionId, asked: Recall) {
         let Some(n) = self.clients.iter().position(|c| c.session == session) else { return };
         let c = &mut self.clients[n];
         let wanted = match &c.doing {
@@ -484,7 +506,7 @@ impl Cluster {
         }
     }
 
-    /// The client sends what it has answered, or says that it lives. Not always at once.
+    /// The client sends its write-behind operations, or reports that it is alive, though not always at once.
     pub(super) fn flush(&mut self, n: usize) {
         let now_ms = self.outcomes.now_ms();
         for i in 0..PARTS {
@@ -499,34 +521,34 @@ impl Cluster {
             let order = self.order(n);
             let c = &self.clients[n];
             let Some(l) = c.lendings.by_partition.get(&i) else { continue };
-            let ops: Vec<AnsweredOp> = l.journal.iter().skip(skip).take(BATCH).cloned().collect();
+            let ops: Vec<WriteBehindOp> = l.journal.iter().skip(skip).take(BATCH).cloned().collect();
             let made = ops.iter().map(|op| op.makes).filter(|ino| c.open.contains(ino));
             let untold = c.lendings.untold.keys().copied().filter(|ino| self.owner((*ino).into()) == i);
             let opened = made.chain(untold).collect();
             let (ends, first) = (over && ops.len() == pending, l.first + skip as u64);
-            let batch = AnsweredBatch { session: c.session, token: c.token, delegation: l.number, first, ops, ends };
+            let batch = WriteBehindBatch { session: c.session, token: c.token, delegation: l.number, first, ops, ends };
             let parcel = Box::new(Parcel { batch, opened, order, sent_ms: now_ms });
             self.pool.push(Msg::Batch { to: i, parcel });
         }
     }
-    /// The partition has answered a batch.
-    pub(super) fn hear(&mut self, from: usize, parcel: &Parcel, answer: &BatchAnswer) {
+    /// The partition has replied to a batch.
+    pub(super) fn hear(&mut self, from: usize, parcel: &Parcel, reply: &WriteBehindReply) {
         let Some(n) = self.clients.iter().position(|c| c.session == parcel.batch.session) else { return };
         let all = &mut self.clients[n].lendings.by_partition;
         let Some(l) = all.get_mut(&from).filter(|l| l.number == parcel.batch.delegation) else { return };
-        while l.first <= answer.mark && l.journal.pop_front().is_some() {
+        while l.first <= reply.watermark && l.journal.pop_front().is_some() {
             l.first += 1;
         }
-        if answer.over == Some(DelegationEnd::Refused) {
+        if reply.over == Some(DelegationEnd::Refused) {
             l.journal.clear();
         }
-        if answer.over.is_some() || answer.mark == u64::MAX {
+        if reply.over.is_some() || reply.watermark == u64::MAX {
             l.shadow = None;
             if l.journal.is_empty() {
                 all.remove(&from);
             }
         } else if let Some(shadow) = &mut l.shadow {
-            shadow.numbers(&answer.numbers);
+            shadow.numbers(&reply.numbers);
             l.proven_ms = l.proven_ms.max(parcel.sent_ms);
         }
     }
@@ -537,47 +559,51 @@ impl Cluster {
 impl Cluster {
     /// A request waits for delegated directories, but not for those of the session that `passes`.
     pub(super) fn wait_for(&mut self, i: usize, asked: Asked<'_>, passes: Option<SessionId>) {
-        let mut lent = self.nodes[i].p.in_the_way(asked);
-        lent.retain(|lent| passes != Some(lent.session));
-        self.call_back(i, lent);
+        let mut delegated = self.nodes[i].p.in_the_way(asked);
+        delegated.retain(|delegated| passes != Some(delegated.session));
+        self.recall(i, delegated);
     }
-    pub(super) fn call_back(&mut self, i: usize, lent: Vec<Lent>) {
-        if lent.is_empty() {
+    pub(super) fn recall(&mut self, i: usize, mut delegated: Vec<DelegatedDir>) {
+        if delegated.is_empty() {
             return;
         }
         let now_ms = self.outcomes.now_ms();
-        let (ask, revoke) = self.nodes[i].call_backs.wait(&lent, now_ms);
-        self.pool.extend(ask.into_iter().map(|(session, asked)| Msg::CallBack { from: i, session, asked }));
+        let node = &mut self.nodes[i];
+        let revoke: Vec<u64> =
+            delegated.iter().map(|l| l.delegation).filter(|d| node.revoker.is_due(*d, now_ms)).collect();
+        delegated.retain(|delegated| !node.revoker.doomed.contains_key(&delegated.delegation));
+        let ask = node.recalls.wait(&delegated, now_ms);
+        self.pool.extend(ask.into_iter().map(|(session, asked)| Msg::Recall { from: i, session, asked }));
         revoke.into_iter().for_each(|delegation| self.revoke(i, delegation));
     }
     fn revoke(&mut self, i: usize, delegation: u64) {
         let command = Internal::Revoke { delegation, term: self.nodes[i].term };
         self.pool.push(Msg::Propose { to: i, command });
     }
-    /// A leader that is cut off hears of no delegate. What it has ordered then may arrive when another one leads.
+    /// A partitioned leader receives nothing from delegates. Its commands may arrive when another one leads.
     pub(super) fn order_in_vain(&mut self, i: usize) {
-        let lent = self.lent().into_iter().filter(|(at, _)| *at == i);
-        let delegations: BTreeSet<u64> = lent.map(|(_, lent)| lent.delegation).collect();
+        let delegated = self.delegated_dir().into_iter().filter(|(at, _)| *at == i);
+        let delegations: BTreeSet<u64> = delegated.map(|(_, delegated)| delegated.delegation).collect();
         delegations.into_iter().for_each(|delegation| self.revoke(i, delegation));
     }
-    /// Directories that sessions have for themselves.
-    pub(super) fn lent(&self) -> Vec<(usize, Lent)> {
+    /// Directories that are delegated to sessions.
+    pub(super) fn delegated_dir(&self) -> Vec<(usize, DelegatedDir)> {
         if !self.outcomes.on {
             return Vec::new();
         }
-        let lent = |dir: &Ino| {
+        let delegated = |dir: &Ino| {
             let i = self.owner((*dir).into());
-            Some((i, self.nodes[i].p.lent(*dir)?))
+            Some((i, self.nodes[i].p.delegated_dir(*dir)?))
         };
-        self.dirs.iter().filter_map(lent).collect()
+        self.dirs.iter().filter_map(delegated).collect()
     }
     /// Other sessions want all of them.
     pub(super) fn want_all(&mut self) {
-        for (i, lent) in self.lent() {
-            self.call_back(i, vec![lent]);
+        for (i, delegated) in self.delegated_dir() {
+            self.recall(i, vec![delegated]);
         }
     }
-    /// What a leader does about the outcome of a mutation before it answers.
+    /// What a leader does about the outcome of a mutation before it replies.
     pub(super) fn lend(
         &mut self,
         i: usize,
@@ -588,7 +614,7 @@ impl Cluster {
             Err(FsError::Conflict) => self.wait_for(i, Asked::Write(write), None),
             Ok(WriteReply::Delegated(given)) => {
                 let now_ms = self.outcomes.now_ms();
-                if !self.nodes[i].call_backs.heard(given.delegation, now_ms) {
+                if !self.nodes[i].revoker.hears(given.delegation, now_ms) {
                     return Err(FsError::DelegationLost);
                 }
                 self.outcomes.told.entry((i, given.delegation)).or_default().session = Some(session);
@@ -605,7 +631,7 @@ impl Cluster {
             self.count("a batch is fenced");
             return Ok(());
         }
-        if !self.nodes[to].call_backs.heard(delegation, now_ms) {
+        if !self.nodes[to].revoker.hears(delegation, now_ms) {
             self.count("a batch waits until its delegation is revoked");
             self.pool.push(Msg::Batch { to, parcel });
             self.revoke(to, delegation);
@@ -621,18 +647,18 @@ impl Cluster {
             let is_told = |ino: &Ino, order: u64| order < parcel.order && parcel.opened.contains(ino);
             c.lendings.untold.retain(|ino, order| !is_told(ino, *order));
         }
-        let answer = if batch.ops.is_empty() && !batch.ends {
+        let reply = if batch.ops.is_empty() && !batch.ends {
             self.nodes[to].p.standing(batch)
         } else {
-            match self.apply(to, Body::Answered(batch.clone())) {
-                CommandOutcome::Answered(answer) => answer,
+            match self.apply(to, Body::WriteBehind(batch.clone())) {
+                CommandOutcome::WriteBehind(reply) => reply,
                 other => return Err(format!("odd outcome {other:?}")),
             }
         };
-        match answer {
-            Ok(answer) => {
-                self.applied(to, batch, &answer)?;
-                self.pool.push(Msg::Heard { from: to, parcel, answer });
+        match reply {
+            Ok(reply) => {
+                self.applied(to, batch, &reply)?;
+                self.pool.push(Msg::Heard { from: to, parcel, reply });
                 Ok(())
             }
             Err(FsError::Stale | FsError::Fenced) => Ok(()),
@@ -642,14 +668,14 @@ impl Cluster {
     /// The leader takes note of the files that a client has opened.
     pub(super) fn enter_opens(&mut self, to: usize, parcel: &Parcel) -> Check {
         for ino in &parcel.opened {
-            if let Ok(opened) = self.nodes[to].holders.open(parcel.batch.session, *ino, parcel.order) {
+            if let Ok(opened) = self.nodes[to].open_files.open(parcel.batch.session, *ino, parcel.order) {
                 self.stir(to, parcel.batch.session, opened.stir)?;
             }
         }
         Ok(())
     }
-    /// When a delegate is revoked, others may remove a file that it has opened without a word. Then the leader may have
-    /// freed the file, and the client hears of that now.
+    /// When a delegate is revoked, others may remove a file that it has opened without reporting it. Then the leader
+    /// may have freed the file, and the client learns of that now.
     fn close_lost(&mut self, to: usize, parcel: &Parcel) {
         let session = parcel.batch.session;
         let is_revoked =
@@ -658,7 +684,7 @@ impl Cluster {
             return;
         }
         let (node, unborn) = (&self.nodes[to], &self.outcomes.unborn);
-        let is_there = |ino: Ino| node.p.inode(ino).is_ok() && node.holders.of(ino).any(|id| id == session);
+        let is_there = |ino: Ino| node.p.inode(ino).is_ok() && node.open_files.of(ino).any(|id| id == session);
         if let Some(c) = self.clients.iter_mut().find(|c| c.session == session) {
             for ino in parcel.opened.iter().copied().filter(|ino| !unborn.contains(ino) && !is_there(*ino)) {
                 if c.lendings.untold.remove(&ino).is_some() {
@@ -672,24 +698,24 @@ impl Cluster {
 // --- the oracle ---------------------------------------------------------------------------------------------------
 
 impl Cluster {
-    /// A partition has heard of a batch: what of it, and of what was seen since, has happened.
-    fn applied(&mut self, to: usize, batch: &AnsweredBatch, answer: &BatchAnswer) -> Check {
+    /// A partition has received a batch: what of it, and of what was seen since, has happened.
+    fn applied(&mut self, to: usize, batch: &WriteBehindBatch, reply: &WriteBehindReply) -> Check {
         let now = self.now;
         let told = self.outcomes.told.entry((to, batch.delegation)).or_default();
         let (done, left): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut told.events).into_iter().partition(|(place, _)| *place <= answer.mark);
-        let (revoked, pending, before) = (told.revoked, !left.is_empty(), told.mark);
-        told.mark = told.mark.max(answer.mark);
-        if answer.differs != 0 {
-            return Err(format!("place {} was answered differently: {batch:?}", answer.differs));
+            std::mem::take(&mut told.events).into_iter().partition(|(sequence, _)| *sequence <= reply.watermark);
+        let (revoked, pending, before) = (told.revoked, !left.is_empty(), told.watermark);
+        told.watermark = told.watermark.max(reply.watermark);
+        if reply.differs != 0 {
+            return Err(format!("place {} was answered differently: {batch:?}", reply.differs));
         }
-        if answer.mark == u64::MAX && !done.is_empty() {
+        if reply.watermark == u64::MAX && !done.is_empty() {
             return Err(format!("an older delegation has forgotten {done:?}"));
         }
-        if answer.refused.is_some() && !revoked || answer.over == Some(DelegationEnd::GivenBack) && pending {
-            return Err(format!("answered names are lost without a cause: {answer:?}, {batch:?}"));
+        if reply.refused.is_some() && !revoked || reply.over == Some(DelegationEnd::GivenBack) && pending {
+            return Err(format!("answered names are lost without a cause: {reply:?}, {batch:?}"));
         }
-        if answer.over != Some(DelegationEnd::Refused) {
+        if reply.over != Some(DelegationEnd::Refused) {
             told.events = left;
         }
         for (_, event) in done {
@@ -698,30 +724,30 @@ impl Cluster {
                 self.count("a revoked delegate is heard late");
             }
         }
-        if answer.refused.is_some() {
+        if reply.refused.is_some() {
             self.count("answered names are lost");
         }
-        if batch.first > answer.mark.saturating_add(1) && !batch.ops.is_empty() {
+        if batch.first > reply.watermark.saturating_add(1) && !batch.ops.is_empty() {
             self.count("a batch behind a gap");
         }
         // A late copy from an older delegation tells nothing new, and some of what is in it may have been refused.
-        let is_new = |place: u64| before < place && place <= answer.mark && answer.mark != u64::MAX;
-        for (_, op) in (batch.first..).zip(&batch.ops).filter(|(place, _)| is_new(*place)) {
+        let is_new = |sequence: u64| before < sequence && sequence <= reply.watermark && reply.watermark != u64::MAX;
+        for (_, op) in (batch.first..).zip(&batch.ops).filter(|(sequence, _)| is_new(*sequence)) {
             self.outcomes.unborn.remove(&op.makes);
             // From now on others find what is in there.
-            if let AnsweredBody::Return(dir) = op.body
+            if let WriteBehindBody::Return(dir) = op.body
                 && let Ok(names) = self.list(dir)
             {
                 names.iter().for_each(|(_, ino)| _ = self.outcomes.secret.remove(ino));
             }
         }
-        if answer.over.is_some() && self.outcomes.told[&(to, batch.delegation)].events.is_empty() {
+        if reply.over.is_some() && self.outcomes.told[&(to, batch.delegation)].events.is_empty() {
             self.publish(to, |_, delegation| delegation == batch.delegation);
         }
         Ok(())
     }
     /// A partition has counted the links of a file for a call. Notes it if a client was told that a name of the file
-    /// went, and the partition has not heard of that.
+    /// went, and the partition has not learned of that.
     pub(super) fn counted_links(&mut self, call: (SessionId, OpId), ino: Ino) {
         let i = self.owner(ino.into());
         let is_gone = |event: &Event| match &event.what {
@@ -748,7 +774,8 @@ impl Cluster {
             return Ok(());
         }
         self.count("a delegation is revoked");
-        self.nodes[to].call_backs.over(delegation);
+        self.nodes[to].recalls.over(delegation);
+        self.nodes[to].revoker.doomed.remove(&delegation);
         self.outcomes.told.entry((to, delegation)).or_default().revoked = true;
         for n in 0..self.clients.len() {
             let l = self.clients[n].lendings.by_partition.get(&to);

@@ -15,11 +15,11 @@ impl Cluster {
     pub(super) fn judge(&mut self, i: usize) {
         let node = &mut self.nodes[i];
         let term = node.term;
-        let Judgement { free, mut ask, list, .. } = node.holders.look(&node.p, Ino(0), 1000);
+        let Judgement { free, mut ask, list, .. } = node.open_files.look(&node.p, Ino(0), 1000);
         ask.extend(list.into_iter().map(|(session, _)| (session, Vec::new())));
         let is_time = self.random(6) == 0;
         let node = &mut self.nodes[i];
-        let rests = if is_time { node.holders.rest(&node.p) } else { Vec::new() };
+        let rests = if is_time { node.open_files.rest(&node.p) } else { Vec::new() };
         if !rests.is_empty() {
             self.count("sessions rest");
             self.pool.push(Msg::Propose { to: i, command: Internal::Rest { sessions: rests } });
@@ -36,7 +36,7 @@ impl Cluster {
         match command {
             Internal::FreeUnheld { inos, term } => {
                 if *term == node.term {
-                    node.holders.freed(inos);
+                    node.open_files.freed(inos);
                 }
                 self.count("orphans freed");
                 self.open_files_exist()?;
@@ -44,7 +44,7 @@ impl Cluster {
             Internal::Revoke { delegation, term } => self.revoked(to, *delegation, *term)?,
             Internal::Rest { sessions } => {
                 let mine = sessions.iter().filter(|r| r.number >> 32 == node.term);
-                mine.for_each(|r| node.holders.rested(r.session, r.number));
+                mine.for_each(|r| node.open_files.rested(r.session, r.number));
                 self.rests_are_true()?;
             }
             _ => {}
@@ -55,7 +55,7 @@ impl Cluster {
     /// The leader logs that a session rests no longer, before it tells the session that a file is open.
     pub(super) fn stir(&mut self, to: usize, session: SessionId, stir: Option<u64>) -> Check {
         let resting = self.nodes[to].p.is_resting(session);
-        if let Some(number) = self.nodes[to].holders.must_stir(stir, resting) {
+        if let Some(number) = self.nodes[to].open_files.must_stir(stir, resting) {
             self.count("a resting session opens a file");
             let command = Internal::Rest { sessions: vec![Rest { session, number, held: None, order: 0 }] };
             _ = self.internal(to, command.clone())?;
@@ -68,7 +68,7 @@ impl Cluster {
         match msg {
             Msg::Make { to, caller, write, order } => {
                 let (session, last) = (caller.session, self.nodes[to].p.last());
-                let (birth, stir) = self.nodes[to].holders.creating(session, last, order);
+                let (birth, stir) = self.nodes[to].open_files.creating(session, last, order);
                 self.stir(to, session, stir)?;
                 self.pool.push(Msg::Apply { to, caller, write, birth });
             }
@@ -78,7 +78,7 @@ impl Cluster {
                     Msg::Reply { result: Ok(WriteReply::Created { attr, .. }), .. } => Some(attr.ino),
                     _ => None,
                 };
-                self.nodes[to].holders.created(birth, ino, false);
+                self.nodes[to].open_files.created(birth, ino, false);
                 self.pool.push(*reply);
             }
             Msg::Open { to, session, token, ino, order } => {
@@ -95,16 +95,16 @@ impl Cluster {
                     }
                 }
             }
-            Msg::Close { to, session, inos, order } => self.nodes[to].holders.close(session, &inos, order),
-            Msg::Ask { from, term, session, inos } => self.answer(from, term, session, inos),
+            Msg::Close { to, session, inos, order } => self.nodes[to].open_files.close(session, &inos, order),
+            Msg::Ask { from, term, session, inos } => self.report_held(from, term, session, inos),
             Msg::Denied { to, term, session, inos, order } => {
                 if self.nodes[to].term == term {
-                    self.nodes[to].holders.answered(session, &inos, order);
+                    self.nodes[to].open_files.replied(session, &inos, order);
                 }
             }
             Msg::Listed { to, term, session, inos, order } => {
                 if self.nodes[to].term == term {
-                    self.nodes[to].holders.listed(session, &inos, order);
+                    self.nodes[to].open_files.listed(session, &inos, order);
                 }
             }
             odd => return Err(format!("unexpected {odd:?}")),
@@ -117,7 +117,7 @@ impl Cluster {
         let asked = write.clone();
         let result = match self.apply(to, Body::Client(caller, write)) {
             CommandOutcome::Client(Err(FsError::TooOld)) => {
-                self.nodes[to].holders.created(birth, None, false);
+                self.nodes[to].open_files.created(birth, None, false);
                 return Ok(());
             }
             CommandOutcome::Client(result) => result,
@@ -132,10 +132,10 @@ impl Cluster {
 
     /// Opens an inode for a session. None: the client must try again.
     fn open(&mut self, to: usize, session: SessionId, token: Token, ino: Ino, order: u64) -> Check<Option<bool>> {
-        let Ok(opened) = self.nodes[to].holders.open(session, ino, order) else { return Ok(Some(false)) };
+        let Ok(opened) = self.nodes[to].open_files.open(session, ino, order) else { return Ok(Some(false)) };
         match self.nodes[to].p.read(session, &Read::Open { ino, write: false, name: None, beyond: None }) {
             Ok(ReadReply::Attr(attr)) if attr.nlink == 0 && !opened.known => {
-                self.nodes[to].holders.close(session, &[ino], order);
+                self.nodes[to].open_files.close(session, &[ino], order);
                 Ok(Some(false))
             }
             Ok(_) => self.stir(to, session, opened.stir).map(|()| Some(true)),
@@ -149,7 +149,7 @@ impl Cluster {
     }
 
     /// A client says what it holds, unless it sleeps or a file of unknown number is being made.
-    fn answer(&mut self, to: usize, term: u64, session: SessionId, inos: Vec<Ino>) {
+    fn report_held(&mut self, to: usize, term: u64, session: SessionId, inos: Vec<Ino>) {
         let Some(n) = self.clients.iter().position(|c| c.session == session) else { return };
         let making = matches!(&self.clients[n].doing, Some(Doing::Write { write, .. }) if write.creates_file());
         if making || self.clients[n].asleep_until > self.now {
@@ -204,6 +204,6 @@ impl Cluster {
     /// Orphans that no client holds.
     pub(super) fn leaks(&self) -> bool {
         let held = |ino: Ino| self.clients.iter().any(|c| c.open.contains(&ino));
-        self.nodes.iter().any(|n| n.p.nameless(Ino(0), usize::MAX).0.iter().any(|o| !held(o.ino)))
+        self.nodes.iter().any(|n| n.p.list_orphans(Ino(0), usize::MAX).0.iter().any(|o| !held(o.ino)))
     }
 }

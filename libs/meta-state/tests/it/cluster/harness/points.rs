@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 impl Cluster {
     /// Takes the states of all partitions after so many turns, and starts another cluster from them. With `skew`, as
-    /// a planted bug, so many turns pass between two partitions.
+    /// an injected bug, so many turns pass between two partitions.
     pub fn clone_after(&mut self, turns: u32, skew: u32) -> Check<Cluster> {
         let mut clone = Cluster::new(self.rng, self.weather, self.faults, vec![VecDeque::new()]);
         (0..turns).try_for_each(|_| self.tick(false))?;
@@ -27,7 +27,7 @@ impl Cluster {
                 clone.count("a transaction is in the point");
             }
             clone.nodes[i].log = self.nodes[i].log.clone();
-            clone.nodes[i].p = loaded.reborn(&rebirth, self.nodes[i].log.len() as u64).map_err(|e| e.to_string())?;
+            clone.nodes[i].p = loaded.cloned(&rebirth, self.nodes[i].log.len() as u64).map_err(|e| e.to_string())?;
             clone.nodes[i].term = self.nodes[i].term;
             (0..skew).try_for_each(|_| self.tick(false))?;
         }

@@ -1,7 +1,7 @@
 //! Quotas of directories: what `fusefs quota` does, a command at a time, and what leaders do about it.
 
 use super::*;
-use fusefs_types::quota::{Amount, TREE_TOP, TreeQuota};
+use fusefs_types::quota::{Amount, QUOTA_ROOT, TreeQuota};
 
 /// Where a leader is with an entry whose inode another partition has.
 #[derive(Clone, Copy, Debug)]
@@ -30,31 +30,31 @@ impl Cluster {
         self.quotas(1).iter().all(|tree| tree.unsorted == 0)
     }
     /// A client asks for a quota or for its end, unless it is about this directory already.
-    pub(super) fn start_quota(&mut self, top: Ino, remove: bool) {
-        let busy = self.pool.iter().any(|m| matches!(m, Msg::Quota { top: other, .. } if *other == top));
-        if top != Ino::ROOT && !busy {
-            self.pool.push(Msg::Quota { top, remove });
+    pub(super) fn start_quota(&mut self, root_dir: Ino, remove: bool) {
+        let busy = self.pool.iter().any(|m| matches!(m, Msg::Quota { root_dir: other, .. } if *other == root_dir));
+        if root_dir != Ino::ROOT && !busy {
+            self.pool.push(Msg::Quota { root_dir, remove });
         }
     }
     /// The next command for a quota.
-    pub(super) fn go_on_with_quota(&mut self, top: Ino, remove: bool) -> Check {
-        let known = self.quotas(0).into_iter().find(|tree| tree.top == top);
-        let dir = self.nodes[self.owner(top.into())].p.inode(top).ok().filter(|dir| dir.nlink > 0);
+    pub(super) fn go_on_with_quota(&mut self, root_dir: Ino, remove: bool) -> Check {
+        let known = self.quotas(0).into_iter().find(|tree| tree.root_dir == root_dir);
+        let dir = self.nodes[self.owner(root_dir.into())].p.inode(root_dir).ok().filter(|dir| dir.nlink > 0);
         let again = match (known, dir) {
             (None, _) if remove => return Ok(()),
             (None, Some(_)) => {
                 let limit = Some(Amount { bytes: 1, inodes: 1 });
-                self.quota(Ino::ROOT, QuotaStep::Limit { top, limit })?.is_ok()
+                self.quota(Ino::ROOT, QuotaStep::Limit { root_dir, limit })?.is_ok()
             }
             (Some(tree), Some(dir)) if !remove => {
-                if dir.flags & TREE_TOP != 0 && dir.project == tree.project {
+                if dir.flags & QUOTA_ROOT != 0 && dir.project == tree.project {
                     return Ok(()); // it has one
                 }
                 self.count("quota set");
-                self.quota(top, QuotaStep::Top { top, project: tree.project })? == Err(FsError::Conflict)
+                self.quota(root_dir, QuotaStep::RootDir { root_dir, project: tree.project })? == Err(FsError::Conflict)
             }
-            (Some(_), Some(dir)) if dir.flags & TREE_TOP != 0 => {
-                self.quota(top, QuotaStep::Top { top, project: 0 })?.is_ok()
+            (Some(_), Some(dir)) if dir.flags & QUOTA_ROOT != 0 => {
+                self.quota(root_dir, QuotaStep::RootDir { root_dir, project: 0 })?.is_ok()
             }
             (Some(tree), Some(dir)) if dir.project == tree.project => {
                 // What sorts the directory itself must come to an end before it can begin again.
@@ -65,13 +65,13 @@ impl Cluster {
             }
             (Some(_), _) => {
                 self.count("quota removed");
-                _ = self.quota(Ino::ROOT, QuotaStep::Limit { top, limit: None })?;
+                _ = self.quota(Ino::ROOT, QuotaStep::Limit { root_dir, limit: None })?;
                 false
             }
             (None, None) => false,
         };
         if again {
-            self.pool.push(Msg::Quota { top, remove });
+            self.pool.push(Msg::Quota { root_dir, remove });
         }
         Ok(())
     }
@@ -105,7 +105,7 @@ impl Cluster {
         let mut queue = vec![(Ino::ROOT, 0)];
         while let Some((ino, around)) = queue.pop() {
             let inode = self.nodes[self.owner(ino.into())].p.inode(ino).map_err(|e| format!("{ino:?}: {e}"))?;
-            if inode.flags & TREE_TOP == 0 && inode.project != around {
+            if inode.flags & QUOTA_ROOT == 0 && inode.project != around {
                 return Err(format!("{ino:?} is in tree {}, its directory in {around}", inode.project));
             }
             if inode.is_dir() {
