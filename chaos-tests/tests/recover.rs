@@ -90,9 +90,19 @@ fn lose_two(stack: &mut Stack) -> Result<(Vec<Value>, BTreeSet<u64>)> {
         let lost = number(stack, lost)?;
         ensure!(stack.servers.metanodes[lost].kill(), "it was not running");
     }
+    asks_although_no_replica_runs(stack)?;
     stack.servers.metanodes[left].start()?;
     stack.servers.metanodes[left].wait_http("/healthz")?;
     Ok((replicas, late))
+}
+
+/// A replica can start between the command's look at the partition and its request.
+fn asks_although_no_replica_runs(stack: &Stack) -> Result<()> {
+    eventually(SOON, || Ok(members(&partition(stack)?).iter().all(|m| m["log_index"] == 0)))?;
+    let asked = stack.fusefs_raw(&["partition", "recover", &partition(stack)?["id"].to_string()])?;
+    let text = String::from_utf8_lossy(&asked.stderr);
+    ensure!(!asked.status.success() && text.contains("needs --yes"), "{text}");
+    Ok(())
 }
 
 fn recover(stack: &Stack, left: &Value) -> Result<()> {

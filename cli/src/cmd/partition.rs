@@ -96,7 +96,7 @@ async fn recover(
     wait: bool,
 ) -> Result<PartitionStatus> {
     let found = find(cluster, partition).await?;
-    recovery::confirm(&found, &on, yes)?;
+    let on = recovery::confirm(&found, on, yes)?;
     cluster.call(MasterCall::RecoverPartition(partition, on)).await?;
     if !wait {
         return Ok(found);

@@ -5,15 +5,17 @@ use anyhow::Result;
 use fusefs_types::cluster::{LogEnd, PartitionStatus, ReplicaStatus};
 
 /// Says what a recovery with the replica on this metanode (empty = that with the longest log) may cost, and asks
-/// whether the user wants it.
-pub(super) fn confirm(p: &PartitionStatus, on: &str, yes: bool) -> Result<()> {
-    // Without any replica that runs there is nothing to ask: the masters refuse the request, and say why.
-    let Some(chosen) = chosen(p, on) else { return Ok(()) };
+/// whether the user wants it. Returns the metanode to request, so that the masters use the replica that was shown.
+///
+/// It also asks if no such replica runs: one may have started by the time the masters get the request.
+pub(super) fn confirm(p: &PartitionStatus, on: String, yes: bool) -> Result<String> {
+    let chosen = chosen(p, &on);
     crate::out::tell(format_args!("{}", standing(p, chosen)));
-    if yes {
-        return Ok(());
+    if !yes {
+        let from = chosen.map_or("one replica", |r| &r.addr);
+        ask_for("recover", &format!("Recover partition {} from {from} alone?", p.id))?;
     }
-    ask_for("recover", &format!("Recover partition {} from {} alone?", p.id, chosen.addr))
+    Ok(chosen.map_or(on, |r| r.node.to_string()))
 }
 
 /// The replica that goes on: that on the named metanode, or else the one with the longest log.
@@ -23,7 +25,7 @@ fn chosen<'a>(p: &'a PartitionStatus, on: &str) -> Option<&'a ReplicaStatus> {
 }
 
 /// How far each replica's log goes, and what may be lost.
-fn standing(p: &PartitionStatus, chosen: &ReplicaStatus) -> String {
+fn standing(p: &PartitionStatus, chosen: Option<&ReplicaStatus>) -> String {
     let mut text = format!("partition {} of volume {}:\n", p.id, p.volume);
     for r in &p.members {
         let log = if r.log == LogEnd::default() {
@@ -33,8 +35,10 @@ fn standing(p: &PartitionStatus, chosen: &ReplicaStatus) -> String {
         };
         text += &format!("  replica {} on {}: {log}\n", r.replica, r.addr);
     }
-    let missing = p.executed.saturating_sub(chosen.log.index);
-    let lost = if p.executed == 0 {
+    let missing = p.executed.saturating_sub(chosen.map_or(0, |r| r.log.index));
+    let lost = if chosen.is_none() {
+        "The masters know no log to continue from. Whatever only the other replicas had is lost.".to_owned()
+    } else if p.executed == 0 {
         "The masters do not know how far the partition was. Whatever only the other replicas had is lost.".to_owned()
     } else if missing > 0 {
         format!(
@@ -82,9 +86,10 @@ mod tests {
             (940, [901, 0, 0], "So 39 entries or more are lost"),
             (901, [0, 0, 901], "acknowledged after its last report may be lost"),
             (0, [0, 5, 0], "do not know how far"),
+            (901, [0, 0, 0], "no log to continue from"),
         ] {
             let p = partition(executed, logs);
-            let text = standing(&p, chosen(&p, "").unwrap());
+            let text = standing(&p, chosen(&p, ""));
             assert!(text.contains(wanted) && text.contains("cannot be used: its metanode is unresponsive"), "{text}");
         }
     }
@@ -95,5 +100,10 @@ mod tests {
         let id = |on: &str| chosen(&p, on).map(|r| r.replica.0);
         assert_eq!((id(""), id("10.0.0.1:7001"), id(&NodeId(1).to_string())), (Some(2), Some(1), Some(1)));
         assert_eq!((id("10.0.0.3:7001"), chosen(&partition(9, [0; 3]), "").is_none()), (None, true));
+    }
+
+    #[test]
+    fn the_request_names_the_replica_that_was_shown() {
+        assert_eq!(confirm(&partition(9, [7, 8, 0]), String::new(), true).unwrap(), NodeId(2).to_string());
     }
 }
