@@ -1,5 +1,6 @@
-//! Accepts an upload only from a store that shows the volume's marker (PROTOCOL 90). A server that was started on an
-//! empty disk takes any object, and no reader would find it once the right disk is back.
+//! Uploads to and deletes in a store only if it shows the volume's marker (PROTOCOL 90). A server that was started on
+//! an empty disk takes any object and confirms any deletion. Once the right disk is back, no reader would find the
+//! former, and nobody would repeat the latter.
 //!
 //! HTTP clients and proxies reconnect without an error, so a replaced server may cause none. The marker is therefore
 //! read beside each upload, which adds no latency. A proxy or a disk can be switched at any moment, so uploads share no
@@ -88,6 +89,8 @@ impl ObjectStore for Marked {
         self.inner.get_parts(key, range, part).await
     }
     async fn delete_each(&self, keys: &[String]) -> Result<Vec<Kept>, StoreError> {
+        // Before the request, because a cluster that has taken the volume over may need the objects.
+        self.judge(self.read().await?)?;
         self.inner.delete_each(keys).await
     }
     fn deletes_singly(&self) -> Option<String> {
@@ -119,6 +122,20 @@ mod tests {
         for key in ["a", "d", "e"] {
             assert_eq!(bucket.get(key, None).await, Err(StoreError::NotFound), "{key} went to a store in doubt");
         }
+    }
+
+    #[tokio::test]
+    async fn a_deletion_counts_only_while_the_marker_names_this_cluster() {
+        let (bucket, ours, keys) = (MemoryStore::new(), ClusterId(1), ["a".to_owned()]);
+        let (store, part) = (Marked::new(bucket.clone(), "part".into(), ours), Prefixed::new(bucket.clone(), "part"));
+        assert!(store.delete(&keys).await.unwrap_err().is_transient(), "an empty disk");
+        bucket.put("a", "body".into(), PutMode::Any).await.unwrap();
+        take_marker(&part, ClusterId(2), 0).await.unwrap();
+        assert!(!store.delete(&keys).await.unwrap_err().is_transient());
+        assert!(bucket.get("a", None).await.is_ok(), "it belongs to the other cluster");
+        take_marker(&part, ours, 0).await.unwrap();
+        store.delete(&keys).await.unwrap();
+        assert_eq!(bucket.get("a", None).await, Err(StoreError::NotFound));
     }
 
     #[tokio::test(start_paused = true)]

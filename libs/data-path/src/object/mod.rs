@@ -265,7 +265,7 @@ pub fn open_for(
 }
 
 /// As [`open_for`], for longer than its keys may last: when they expire, or the store refuses them, `source` has
-/// others. It also follows the record that `source` has, and uploads only beside the marker that this requires.
+/// others. It also follows the record that `source` has, and writes only beside the marker that this requires.
 pub fn open_renewed(
     record: &StoreRecord,
     keys: StoreKeys,
