@@ -8,7 +8,7 @@ use crate::sim::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use fusefs_data_path::{DataParts, DataPath, ExtentMap, FileMetadata, WriteContext};
+use fusefs_data_path::{DataParts, DataPath, DataSettings, ExtentMap, FileMetadata, WriteContext};
 use fusefs_meta_client::MetaClient;
 use fusefs_types::{
     Attr, FsError, FsResult, Ino,
@@ -71,7 +71,10 @@ impl SimWriter {
         let client = world.mount(n).await?;
         let (grant, store) = (client.grant(), world.store.endpoint(Who::Client(n), CancellationToken::new()));
         let (metadata, clock) = (Arc::new(PlainMetadata(client.clone())), SimClock::new(Instant::now(), 0));
-        let data = DataPath::open(DataParts::new(store, metadata, clock, grant.session, grant.token.incarnation));
+        let parts = DataParts::new(store, metadata, clock, grant.session, grant.token.incarnation);
+        // Without staging, a file of `LARGE` bytes needs the store.
+        let settings = DataSettings { staged_bytes: 0, ..DataSettings::default() };
+        let data = DataPath::open(DataParts { settings, ..parts });
         Ok(SimWriter { client, data })
     }
 

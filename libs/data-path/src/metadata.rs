@@ -67,10 +67,6 @@ pub trait FileMetadata: Send + Sync + 'static {
     async fn locate(&self, ino: Ino, offset: u64, len: u64) -> FsResult<Vec<Extent>> {
         Ok(self.extents(ino, offset, len).await?.extents)
     }
-    /// Whether the file's partition is known to take staged commits; no RPC.
-    fn takes_staged(&self, _ino: Ino) -> bool {
-        false
-    }
     /// The directory through which the file was reached, if that is known; no RPC.
     fn directory_of(&self, _ino: Ino) -> Option<Ino> {
         None

@@ -177,10 +177,6 @@ impl FileMetadata for CachedMetadata {
         }
     }
 
-    fn takes_staged(&self, _: Ino) -> bool {
-        true
-    }
-
     fn directory_of(&self, ino: Ino) -> Option<Ino> {
         (self.directory_of)(ino)
     }

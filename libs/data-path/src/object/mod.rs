@@ -94,7 +94,7 @@ pub enum StoreError {
     Unreachable(String),
     /// The server lacks the volume's marker, which has this key.
     #[error(
-        "uploads wait, as the store has no {0}: it may be emptied or on another disk. Bring its objects back, or go on \
+        "writes wait, as the store has no {0}: it may be emptied or on another disk. Bring its objects back, or go on \
          without them: fusefs store probe"
     )]
     Unmarked(String),

@@ -54,8 +54,6 @@ struct Model {
     /// Objects that some commit named.
     known: BTreeSet<ObjectId>,
     incarnation: Option<Incarnation>,
-    /// The partition has the feature level for staged commits.
-    stages: bool,
     /// Its clock, which dates truncations, is always behind the clients'. Otherwise it is always ahead.
     is_behind: bool,
     /// All files are in this directory, under the decimal digits of their numbers. None = in no known one.
@@ -85,10 +83,6 @@ impl ModelMetadata {
         let metadata = ModelMetadata::default();
         metadata.model.lock().random = seed;
         Arc::new(metadata)
-    }
-    /// The partition takes staged commits from now on.
-    pub fn allow_staging(&self) {
-        self.model.lock().stages = true;
     }
     /// The partition's clock is behind the clients' from now on.
     pub fn fall_behind(&self) {
@@ -373,8 +367,7 @@ impl Model {
     fn commit(&mut self, file: &CommitFile) -> FsResult<(u64, Attr)> {
         let inline: usize =
             file.pieces.iter().map(|p| if let Piece::Inline { bytes, .. } = p { bytes.len() } else { 0 }).sum();
-        let most = if self.stages { limits::STAGED_COMMIT_BYTES_MAX } else { limits::INLINE_COMMIT_BYTES_MAX };
-        assert!(inline <= most, "inline bytes over the limit");
+        assert!(inline <= limits::STAGED_COMMIT_BYTES_MAX, "inline bytes over the limit");
         assert!(file.pieces.len() <= limits::COMMIT_ITEMS_MAX, "too many pieces");
         let change = self.tick();
         let attr = self.files.get(&file.ino).ok_or(FsError::NotFound)?.0;
@@ -489,9 +482,6 @@ impl FileMetadata for ModelMetadata {
         let attr = *attr;
         *m.counts.entry("inline_bytes_read").or_default() += inline.iter().map(|(_, b)| b.len() as u64).sum::<u64>();
         Ok(ExtentMap { attr, extents, inline, end })
-    }
-    fn takes_staged(&self, _: Ino) -> bool {
-        self.model.lock().stages
     }
     fn directory_of(&self, ino: Ino) -> Option<Ino> {
         let m = self.model.lock();

@@ -51,7 +51,7 @@ impl WriteLog {
         }
         let mut begun = self.appender.begin(self.files.visit(ino), ino, data.len() as u64)?;
         let len = data.len() as u64;
-        let inline_max = if self.committer.stages(ino, len) { len } else { self.committer.inline_max() };
+        let inline_max = if self.committer.stages(len) { len } else { self.committer.inline_max() };
         let done = self.appender.append(ino, &data, op, inline_max, &deadline).await;
         if matches!(done, Err(FsError::Stale | FsError::Fenced)) {
             self.fence();

@@ -64,9 +64,9 @@ impl Committer {
         self.inlining.inline_max()
     }
 
-    /// Whether so many bytes of a file are staged now. Their intent would be a second copy in a journal that is short.
-    pub fn stages(&self, ino: Ino, bytes: u64) -> bool {
-        self.inlining.stages(bytes) && self.metadata.takes_staged(ino) && !self.records.is_short()
+    /// Whether so many bytes are staged now. Their intent would be a second copy in a journal that is short.
+    pub fn stages(&self, bytes: u64) -> bool {
+        self.inlining.stages(bytes) && !self.records.is_short()
     }
 
     /// Closes the open batch of a file. Returns its number; the caller has to start it.
@@ -84,7 +84,7 @@ impl Committer {
     pub fn seal(self: &Arc<Self>, file: &Arc<File>, st: &mut FileQueue) {
         let Some(bytes) = st.open.as_ref().map(|open| open.segments.bytes()) else { return };
         // The tail of a large write has to wait for the store in any case.
-        let stages = self.stages(file.ino, bytes) && st.sealed.iter().all(|s| s.status != Status::Uploading);
+        let stages = self.stages(bytes) && st.sealed.iter().all(|s| s.status != Status::Uploading);
         if let Some(seq) = self.close_inline_to(st, if stages { bytes } else { self.inline_max() }) {
             self.start(file, st, seq);
         }

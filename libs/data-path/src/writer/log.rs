@@ -160,7 +160,7 @@ impl WriteLog {
         let Some(file) = self.files.peek(ino) else { return };
         if let Some(mut st) = file.state.lock_quickly()
             && let Some(open) = st.open.as_mut().filter(|o| !o.append && !o.is_deferred && o.set.is_none())
-            && self.committer.stages(ino, open.segments.bytes())
+            && self.committer.stages(open.segments.bytes())
         {
             (open.is_deferred, open.since) = (true, Instant::now());
             self.aging.add_set(open.since, ino);

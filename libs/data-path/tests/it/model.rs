@@ -154,10 +154,8 @@ impl World {
 fn check(ops: &[Op], seed: u64, settings: DataSettings) -> [u64; 4] {
     let rt = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("runtime");
     let all = async {
-        let rig = Rig::seeded(settings, seed);
-        if seed % 2 == 1 {
-            rig.metadata.allow_staging();
-        }
+        let staged_bytes = if seed % 2 == 1 { settings.staged_bytes } else { 0 };
+        let rig = Rig::seeded(DataSettings { staged_bytes, ..settings }, seed);
         let history = Arc::new(Mutex::new(History::default()));
         let seen = history.clone();
         rig.metadata.watch(rig.store.clone(), move |_, content| {

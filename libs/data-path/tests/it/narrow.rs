@@ -30,8 +30,7 @@ async fn a_close_waits_while_small_uploads_ahead_of_it_complete() {
 
 #[tokio::test(start_paused = true)]
 async fn a_close_waits_while_staged_commits_ahead_of_it_complete() {
-    let r = Rig::new(DataSettings::default());
-    r.metadata.allow_staging();
+    let r = Rig::seeded(DataSettings::default(), 1);
     r.metadata.faults(MetadataFaults { latency_max: Duration::from_secs(60), ..MetadataFaults::default() });
     close_many(&r, 250_000).await;
     assert!(r.store.keys().is_empty());

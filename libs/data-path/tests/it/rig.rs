@@ -44,8 +44,9 @@ pub struct Rig {
 }
 
 impl Rig {
+    /// A mount that stages nothing, so that little data reaches the store.
     pub fn new(settings: DataSettings) -> Rig {
-        Rig::seeded(settings, 1)
+        Rig::seeded(DataSettings { staged_bytes: 0, ..settings }, 1)
     }
     pub fn seeded(settings: DataSettings, seed: u64) -> Rig {
         let store = MemoryStore::new();

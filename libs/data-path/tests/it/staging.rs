@@ -7,9 +7,7 @@ use std::time::Duration;
 use tokio::time::advance;
 
 fn staging() -> Rig {
-    let r = Rig::new(DataSettings::default());
-    r.metadata.allow_staging();
-    r
+    Rig::seeded(DataSettings::default(), 1)
 }
 
 /// Writes and syncs. Returns the objects that this added.
@@ -22,13 +20,11 @@ async fn uploads(r: &Rig, bytes: usize, seed: u8) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn little_dirty_data_needs_no_upload_where_the_partition_stages() {
-    let r = Rig::new(DataSettings::default());
-    assert_eq!(uploads(&r, STAGE_UP_TO_BYTES, 1).await, 1, "an older partition");
-    r.metadata.allow_staging();
+async fn little_dirty_data_needs_no_upload() {
+    let r = staging();
     assert_eq!(uploads(&r, STAGE_UP_TO_BYTES, 2).await, 0);
     r.path.append(F, body(100_000, 3).into(), fresh_op()).await.expect("a synchronous append");
-    assert_eq!(r.store.keys().len(), 1);
+    assert_eq!(r.store.keys().len(), 0);
     assert_eq!(uploads(&r, STAGE_UP_TO_BYTES + 1, 4).await, 1);
 }
 
