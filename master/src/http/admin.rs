@@ -64,7 +64,7 @@ async fn create_token(
     })))
 }
 
-/// Revokes one.
+/// Revokes one and suspends its mounts. Status 409 names the mounts that may continue with it.
 async fn revoke_token(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,
@@ -73,7 +73,18 @@ async fn revoke_token(
 ) -> Result<StatusCode, Failure> {
     admit(&core, &headers, &wait)?;
     let id = u64::from_str_radix(&id, 16).map_err(|_| refused(FsError::Invalid, "an ID is 16 hexadecimal digits"))?;
-    command(&core, &headers, &wait, MasterCall::RevokeToken(id)).await
+    revoked(&call(&core, &headers, &wait, MasterCall::RevokeToken(id)).await?)
+}
+
+/// A revocation is complete only if each session that the token may have opened is suspended.
+fn revoked(reply: &MasterReply) -> Result<StatusCode, Failure> {
+    let MasterReply::Sessions(sessions) = reply else { return Ok(StatusCode::NO_CONTENT) };
+    let unknown = Vec::from_iter(sessions.iter().filter(|s| !s.is_suspended()).map(|s| s.session.to_string()));
+    if unknown.is_empty() {
+        return Ok(StatusCode::NO_CONTENT);
+    }
+    let text = "the token is revoked, but these sessions continue, because their token is unknown";
+    Err(refused(FsError::Conflict, format!("{text}: {}", unknown.join(", "))))
 }
 
 /// Corrects where a store is reached, as `fusefs store set-address` does.
@@ -163,4 +174,27 @@ async fn set_partitions(
 ) -> Result<StatusCode, Failure> {
     let new: json::NewPartitions = parse(&core, &headers, &wait, &body)?;
     command(&core, &headers, &wait, MasterCall::SetPartitions(name, new.partitions)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use axum::response::IntoResponse;
+    use fusefs_types::{
+        SessionId, VolumeId,
+        cluster::{SessionAccess, SessionStatus},
+    };
+
+    fn session(access: Option<SessionAccess>) -> SessionStatus {
+        let (session, volume, (token, client, attached)) = (SessionId(7), VolumeId(1), Default::default());
+        SessionStatus { session, volume, token, client, leased: true, silent_ms: 0, attached, ending: false, access }
+    }
+
+    #[test]
+    fn a_revocation_that_leaves_a_session_running_is_no_success() {
+        let status = |sessions| revoked(&MasterReply::Sessions(sessions)).into_response().status();
+        let suspended = || session(Some(SessionAccess { suspended: true, ..SessionAccess::default() }));
+        assert_eq!(status(vec![suspended()]), StatusCode::NO_CONTENT);
+        assert_eq!(status(vec![suspended(), session(None)]), StatusCode::CONFLICT);
+    }
 }
