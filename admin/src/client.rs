@@ -13,7 +13,7 @@ use fusefs_meta_client::{CallError, MasterClient, MetaSettings};
 use fusefs_types::{
     FsError, FsResult, PartitionId,
     auth::CredentialSource,
-    cluster::{MasterCall, MasterRefusal, MasterReply, NodeCall, NodeReply, PartitionInfo, VolumeMap},
+    cluster::{MasterCall, MasterRefusal, MasterReply, NodeCall, NodeReply, PartitionInfo, SessionLoad, VolumeMap},
     limits,
     ops::{Envelope, PartitionUsage, Read, ReadReply, Reply},
 };
@@ -122,11 +122,15 @@ impl AdminClient {
         out
     }
 
-    /// Sends a metanode a query that concerns no partition.
-    pub async fn ask_node(&self, addr: &str, call: &NodeCall) -> Result<NodeReply> {
-        let ask = self.env.world.transport.node(addr, self.envelope(&VolumeMap::default()), call);
+    /// The load that each session has put on a metanode.
+    pub async fn session_loads(&self, addr: &str) -> Result<Vec<SessionLoad>> {
+        let ask = self.env.world.transport.node(addr, self.envelope(&VolumeMap::default()), &NodeCall::Loads);
         let reply = tokio::time::timeout(NODE_MAX, ask).await.with_context(|| format!("{addr} does not answer"))?;
-        reply.map_err(|e| anyhow!("{addr}: {e}"))?.result.map_err(|refusal| anyhow!("{addr}: {}", refusal.error))
+        match reply.map_err(|e| anyhow!("{addr}: {e}"))?.result {
+            Ok(NodeReply::Loads(loads)) => Ok(loads),
+            Ok(_) => Err(anyhow!(UNEXPECTED)),
+            Err(refusal) => Err(anyhow!("{addr}: {}", refusal.error)),
+        }
     }
 
     /// Sends a read RPC about a file to the leader of its partition, as a client does. None = it has no leader now.

@@ -147,6 +147,14 @@ impl AdminClient {
         unpack!(self.call(MasterCall::CreateToken(spec)).await?, Token(token))
     }
 
+    /// Revokes an access token. Returns the sessions that it has opened, or may have.
+    pub async fn revoke_token(&self, id: u64) -> Result<Vec<SessionStatus>> {
+        match self.call(MasterCall::RevokeToken(id)).await? {
+            MasterReply::Ok => Ok(Vec::new()),
+            reply => unpack!(reply, Sessions(sessions)),
+        }
+    }
+
     /// The restore points of all volumes, deleted ones included.
     pub async fn backups(&self) -> Result<Vec<VolumeBackups>> {
         unpack!(self.call(MasterCall::ListBackups).await?, Backups(volumes))

@@ -10,10 +10,7 @@ use crate::{
 use anyhow::Result;
 use clap::{Arg, Command, CommandFactory};
 use clap_complete::Shell;
-use fusefs_types::{
-    VolumeId,
-    cluster::{MasterCall, MasterReply, SourceCall},
-};
+use fusefs_types::VolumeId;
 use std::{collections::BTreeMap, ffi::OsString, time::Duration};
 
 /// How long a person who has pressed Tab waits for the masters.
@@ -248,43 +245,29 @@ fn look(names: NameKind, given: &Given) -> Result<Vec<String>> {
             Ok(Contexts::read()?.clusters.into_keys().chain(dev).collect())
         }
         NameKind::Mounts => Ok(mounts()),
-        NameKind::Volumes => match ask(given, MasterCall::ListVolumes)? {
-            Some(MasterReply::Volumes(all)) => Ok(all.into_iter().map(|v| v.name).collect()),
-            _ => Ok(Vec::new()),
-        },
-        NameKind::Nodes => match ask(given, MasterCall::Info)? {
-            Some(MasterReply::Info(info)) => Ok(info.nodes.into_iter().map(|n| n.record.addr).collect()),
-            _ => Ok(Vec::new()),
-        },
-        NameKind::Masters => match ask(given, MasterCall::ListMasters)? {
-            Some(MasterReply::Masters(all)) => Ok(all.into_iter().map(|m| m.addr).collect()),
-            _ => Ok(Vec::new()),
-        },
-        NameKind::Partitions => match ask(given, MasterCall::ListPartitions(VolumeId(0)))? {
-            Some(MasterReply::Partitions(all)) => Ok(all.into_iter().map(|p| p.id.to_string()).collect()),
-            _ => Ok(Vec::new()),
-        },
-        NameKind::Sources => match ask(given, MasterCall::Sources(SourceCall::List))? {
-            Some(MasterReply::Sources(all)) => Ok(all.into_iter().map(|s| s.record.place.name).collect()),
-            _ => Ok(Vec::new()),
-        },
-        NameKind::Stores => match ask(given, MasterCall::ListStores)? {
-            Some(MasterReply::Stores(all, _)) => Ok(all.into_iter().map(|s| s.name).collect()),
-            _ => Ok(Vec::new()),
-        },
+        NameKind::Volumes => ask(given, async |c| Ok(c.volumes().await?.into_iter().map(|v| v.name).collect())),
+        NameKind::Nodes => ask(given, async |c| Ok(c.info().await?.nodes.into_iter().map(|n| n.record.addr).collect())),
+        NameKind::Masters => ask(given, async |c| Ok(c.masters().await?.into_iter().map(|m| m.addr).collect())),
+        NameKind::Partitions => {
+            ask(given, async |c| Ok(c.partitions(VolumeId(0)).await?.iter().map(|p| p.id.to_string()).collect()))
+        }
+        NameKind::Sources => {
+            ask(given, async |c| Ok(c.importer().list().await?.into_iter().map(|s| s.record.place.name).collect()))
+        }
+        NameKind::Stores => ask(given, async |c| Ok(c.stores().await?.0.into_iter().map(|s| s.name).collect())),
     }
 }
 
 /// Asks the cluster that the line names so far, or the one that a command without flags would ask.
-fn ask(given: &Given, call: MasterCall) -> Result<Option<MasterReply>> {
+fn ask(given: &Given, names: impl AsyncFnOnce(&ClusterClient) -> Result<Vec<String>>) -> Result<Vec<String>> {
     let mut words: Vec<OsString> = vec!["fusefs".into(), "status".into()];
     for (id, flag) in [("master", "--master"), ("token_file", "--token-file"), ("context", "--context")] {
         words.extend(given.get(id).map(|value| format!("{flag}={value}").into()));
     }
-    let Some(CliCommand::Status(status)) = read(&words)?.map(|cli| cli.command) else { return Ok(None) };
+    let Some(CliCommand::Status(status)) = read(&words)?.map(|cli| cli.command) else { return Ok(Vec::new()) };
     let ClusterArgs { master, token_file, .. } = status.cluster;
     let credential = credential(token_file.as_deref())?;
-    Ok(runtime()?.block_on(async { ClusterClient::at(master, credential).ask(call, PATIENCE).await.ok() }))
+    runtime()?.block_on(async { tokio::time::timeout(PATIENCE, names(&ClusterClient::at(master, credential))).await? })
 }
 
 #[cfg(target_os = "linux")]

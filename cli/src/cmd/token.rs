@@ -12,7 +12,7 @@ use fusefs_local_cluster::SystemClock;
 use fusefs_types::{
     Clock,
     auth::access_words,
-    cluster::{AccessSpec, AccessStatus, MasterCall, MasterReply, SessionStatus},
+    cluster::{AccessSpec, AccessStatus, SessionStatus},
     problems::lasting,
 };
 use std::io::{self, IsTerminal};
@@ -41,10 +41,7 @@ pub async fn run(command: TokenCommand) -> Result<()> {
 }
 
 async fn revoke(id: u64, cluster: &ClusterArgs, output: Output) -> Result<()> {
-    let sessions = match ClusterClient::new(cluster)?.call(MasterCall::RevokeToken(id)).await? {
-        MasterReply::Sessions(sessions) => sessions,
-        _ => Vec::new(),
-    };
+    let sessions = ClusterClient::new(cluster)?.revoke_token(id).await?;
     let (suspended, unknown): (Vec<_>, Vec<_>) = sessions.into_iter().partition(SessionStatus::is_suspended);
     let token = format!("{id:016x}");
     if output.json {

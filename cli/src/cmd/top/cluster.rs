@@ -10,7 +10,7 @@ use fusefs_admin::{
     loads::{ClusterLoads, LastLoads},
     scrape::{self, Sample},
 };
-use fusefs_types::cluster::{ClusterInfo, NodeCall, NodeReply, SessionLoad};
+use fusefs_types::cluster::{ClusterInfo, SessionLoad};
 use futures::{StreamExt, stream};
 use serde_json::Value;
 use std::time::Duration;
@@ -86,8 +86,8 @@ impl ClusterView {
         let ask = |addr: String| async move {
             let networking = spoken();
             let (samples, sessions) =
-                tokio::join!(scrape::metrics(&networking, &addr, token), sessions(cluster, &addr));
-            (addr, samples.ok(), sessions)
+                tokio::join!(scrape::metrics(&networking, &addr, token), cluster.session_loads(&addr));
+            (addr, samples.ok(), sessions.ok())
         };
         stream::iter(self.nodes.clone()).map(ask).buffered(ASKED_AT_ONCE).collect().await
     }
@@ -114,15 +114,6 @@ impl View for ClusterView {
 
     fn value(&self) -> Value {
         loads::value(&self.new, &self.names, self.over)
-    }
-}
-
-/// What sessions have had a metanode do; None = it reports none. One of an earlier version does not count that, and
-/// needs the cluster token.
-async fn sessions(cluster: &ClusterClient, addr: &str) -> Option<Vec<SessionLoad>> {
-    match cluster.ask_node(addr, &NodeCall::Loads).await {
-        Ok(NodeReply::Loads(loads)) => Some(loads),
-        _ => None,
     }
 }
 
