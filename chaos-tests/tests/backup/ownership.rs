@@ -53,7 +53,7 @@ fn a_probe_writes_a_lost_marker_again_and_it_goes_with_its_volume() -> Result<()
 }
 
 #[test]
-fn a_copy_has_the_marker_and_a_restore_takes_it() -> Result<()> {
+fn a_copy_has_no_marker_and_a_restore_takes_that_of_the_store() -> Result<()> {
     let mut stack = Stack::start_with(ONE, NO_BACKUPS)?;
     run(&stack, "volume create work")?;
     let mount = stack.mount("work", &[])?;
@@ -62,7 +62,8 @@ fn a_copy_has_the_marker_and_a_restore_takes_it() -> Result<()> {
     let (old, copy) = (fs::read(marker(&stack))?, stack.tmp().join("copy"));
     fs::create_dir(&copy)?;
     ends_with(&stack, 0, &format!("backup copy {}", copy.display()))?;
-    ensure!(fs::read(copy.join("fusefs-volume-1/1/fusefs-marker"))? == old);
+    let objects = copy.join("fusefs-volume-1/1");
+    ensure!(objects.is_dir() && !objects.join("fusefs-marker").exists(), "the copy would pass for the store");
     lose_all_disks(&mut stack)?;
     run(&stack, &format!("backup restore main {} --yes --force", url(&stack)))?;
     ensure!(fs::read(marker(&stack))? != old, "the marker names the lost cluster");

@@ -15,7 +15,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use fusefs_data_path::{
     ObjectStore, PutMode, StoreError,
     coding::SIZE_MODULUS,
-    object::{MemoryStore, list_all, probe::MARKER, read_marker},
+    object::{MemoryStore, list_all, read_marker},
 };
 use fusefs_points::catalogs::{self, CatalogName, Family};
 use fusefs_types::{
@@ -130,7 +130,6 @@ impl FamilyCopy<'_> {
     /// Sends all but the catalog. Returns the number of sound points, and the objects there that none of them needs.
     async fn fill(&mut self, family: &mut Family) -> Result<(u64, ObjectSizes)> {
         self.copy_images(family, &family.chains(), false).await?;
-        self.copy_marker(family).await?;
         let (source, target) = (self.from.data(family)?, self.to.data(family)?);
         let (mut present, mut kept, mut faults) = (listed(&*target).await?, BTreeSet::new(), BTreeMap::new());
         for (key, image) in images(family) {
@@ -157,19 +156,6 @@ impl FamilyCopy<'_> {
         ensure!(last <= Some(family.catalog_name()), "a concurrent run has copied newer points");
         present.retain(|id, _| !kept.contains(id));
         Ok((sound, present))
-    }
-
-    /// Copies the marker beside the family's objects, so that uploads resume in a store that is refilled from the copy.
-    async fn copy_marker(&self, family: &Family) -> Result<()> {
-        let key = format!("{}/{MARKER}", family.place.directory(&self.from.record));
-        let marker = match self.from.whole.get(&key, None).await {
-            Err(StoreError::NotFound | StoreError::Archived) => return Ok(()),
-            marker => marker.with_context(|| format!("cannot read {key}"))?,
-        };
-        if self.to.whole.get(&key, None).await.is_ok_and(|there| there == marker) {
-            return Ok(());
-        }
-        self.to.whole.put(&key, marker, PutMode::Any).await.with_context(|| format!("cannot write {key}"))
     }
 
     /// Loads the copy of an image, which checks it. A damaged one is sent again if the source's is sound.
