@@ -1,6 +1,10 @@
 //! Nothing is acknowledged as durable for a store that has been replaced, has moved or has changed hands.
 
 use super::*;
+use fusefs_chaos_tests::{
+    stack::{program, scratch},
+    versitygw,
+};
 use std::{io::ErrorKind, thread::JoinHandle};
 
 const LARGE: usize = 1 << 20;
@@ -89,6 +93,36 @@ fn no_mount_writes_to_the_old_address_once_it_is_changed() -> Result<()> {
     let said = ends_with(&stack, 0, &format!("store set-address main {}", url(&stack)))?;
     ensure!(said.contains("1 mount(s) may still write to the old address"), "{said}");
     Ok(())
+}
+
+#[test]
+fn mounts_confirm_an_address_also_in_a_cluster_without_a_token() -> Result<()> {
+    let (tmp, program, ports) = (scratch()?, program()?, fusefs_local_cluster::free_ports(2)?);
+    let [master, metanode] = [0, 1].map(|i| format!("127.0.0.1:{}", ports[i]));
+    let (dir, point) = (tmp.path().display(), tmp.path().join("point"));
+    fs::create_dir_all(tmp.path().join("s3").join(BUCKET))?;
+    fs::create_dir(&point)?;
+    let s3 = versitygw::start(&tmp.path().join("s3"))?;
+    let start = |line: String| -> Result<_> {
+        let (args, log) = (line.split(' ').map(String::from).collect(), tmp.path().join("log"));
+        let child = fusefs_local_cluster::Child::new(&line, &program, args, None, &log)?;
+        let mut child = child.env("AWS_ACCESS_KEY_ID", &s3.access_key).env("AWS_SECRET_ACCESS_KEY", &s3.secret_key);
+        child.start().map(|()| child)
+    };
+    let run = |line: &str| -> Result<String> {
+        let out = Command::new(&program).args(line.split(' ')).env("FUSEFS_MASTER", &master).output()?;
+        ensure!(out.status.success(), "{line}: {out:?}");
+        Ok(String::from_utf8(out.stderr)?)
+    };
+    let _master = start(format!("master --listen {master} --data-dir {dir}/master"))?;
+    let _metanode = start(format!("metanode --listen {metanode} --data-dir {dir}/metanode --master {master}"))?;
+    eventually(SOON, || run(&format!("store add main {}/{BUCKET}", s3.endpoint)).map(|_| true))?;
+    eventually(SOON, || run("volume create work --partitions 1").map(|_| true))?;
+    let mut mount = start(format!("mount work {dir}/point --master {master}"))?;
+    mount.wait_for(|| is_mounted(&point))?;
+    let said = run(&format!("store set-address main {}/{BUCKET}", s3.endpoint))?;
+    ensure!(!said.contains("may still write"), "{said}");
+    run(&format!("umount {dir}/point")).map(drop)
 }
 
 /// Checks: PROTOCOL 90.

@@ -53,10 +53,10 @@ impl Leading<'_> {
         Ok((!behind.is_empty()).then_some(check))
     }
 
-    /// A client is being sent its store's present record.
-    pub(super) fn note_store_access(&self, session: SessionId, envelope: &Envelope) {
+    /// A client is being sent its store's present record. Without a cluster token, only the envelope names its session.
+    pub(super) fn note_store_access(&self, envelope: &Envelope) {
         if envelope.feature_level >= FOLLOWS_FROM {
-            self.memory.lock().at_old_address.remove(&session);
+            self.memory.lock().at_old_address.remove(&envelope.session);
         }
     }
 }

@@ -304,7 +304,7 @@ impl Leading<'_> {
     pub(super) async fn store_access(&self, envelope: &Envelope, volume: VolumeId) -> HaltResult<MasterReply> {
         self.barrier().await?;
         let client = self.living_client(envelope)?;
-        client.inspect(|session| self.note_store_access(*session, envelope));
+        self.note_store_access(envelope);
         // A pack that is made after the objects of a deleted volume were listed would stay in the store.
         let store =
             self.view(|s| s.store_of(volume, s.volume(volume).filter(|v| v.state != VolumeState::Deleting)?.store));
