@@ -6,7 +6,7 @@ use crate::{
 };
 use bytes::Bytes;
 use fusefs_data_path::{
-    DataParts, DataPath, ObjectStore, PutMode, StoreError, WriteContext,
+    DataParts, DataPath, DataSettings, ObjectStore, PutMode, StoreError, WriteContext,
     object::{Timeouts, open_root},
     testing::ModelMetadata,
 };
@@ -183,7 +183,8 @@ async fn a_write_that_was_sent_twice_is_left_to_the_sweep() {
     let (server, store) = Server::start(Timeouts { connect: LONG, attempt: LONG, silence: SILENCE }).await;
     let (metadata, clock) = (ModelMetadata::new(1), Arc::new(TestClock::default()));
     metadata.create(F);
-    let path = DataPath::open(DataParts::new(store, metadata, clock, SessionId(1), Incarnation(1)));
+    let parts = DataParts::new(store, metadata, clock, SessionId(1), Incarnation(1));
+    let path = DataPath::open(DataParts { settings: DataSettings { staged_bytes: 0, ..parts.settings }, ..parts });
     let mut leftovers = 0;
     for _ in 0..20 {
         path.write(F, 0, body(50_000, 1).into(), WriteContext::default()).await.expect("write");
