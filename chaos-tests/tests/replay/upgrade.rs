@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     replay::{
         jobs::FCNTL,
-        mounted::{Mounted, http_get},
+        mounted::{Mounted, http_get, metric},
         nemesis::Mount,
         plan::WorkPlan,
         worker::{Locker, Workload},
@@ -80,6 +80,43 @@ pub fn a_rolling_upgrade_of_partitions_whose_levels_lag_fails_no_call() -> Resul
     load.switch_mount(&old)?;
     load.roll(|stack| &mut stack.servers.metanodes, &old)?;
     load.finish()
+}
+
+/// Checkpoints and images that hold only changes are encoded apart from whole ones, so both kinds are written.
+pub fn the_last_release_reads_what_a_metanode_stores_before_the_levels_rise() -> Result<()> {
+    let (old, new) = (last_release()?, program()?);
+    let mut stack = Stack::start_program(&old, Shape { masters: 1, metanodes: 1 }, &[("FUSEFS_BACKUP_MS", "0")])?;
+    stack.fusefs(&["volume", "create", VOLUME, "--partitions", "1"])?;
+    let mount = stack.mount(VOLUME, &[])?;
+    let (settings, addr) = (stack.tmp().join("metanode.toml"), stack.dir.metanode_addrs().remove(0));
+    fs::write(&settings, "checkpoint_bytes = 65536")?;
+    let mut metanode = stack.servers.metanodes.remove(0).env("FUSEFS_CONFIG", &settings.display().to_string());
+    let mut restart = |program: &Path| {
+        metanode.stop().context("the metanode did not run")?;
+        metanode.set_program(program);
+        metanode.start()?;
+        metanode.wait_http("/readyz")
+    };
+    restart(&new)?;
+    let (mut files, checkpoints) = (0, || metric(&addr, "fusefs_raft_checkpoints_total"));
+    for round in 1..=3 {
+        eventually(SOON, || {
+            for _ in 0..10 {
+                fs::write(stack.at(mount).join(files.to_string()), [7; 2000])?;
+                files += 1;
+            }
+            Ok(checkpoints()? >= round)
+        })?;
+        stack.fusefs(&["snapshot", "create", VOLUME, &format!("round{round}"), "--now"])?;
+    }
+    restart(&old)?;
+    eventually(SOON, || stack.fusefs(&["status"]).map(|_| true))?;
+    stack.fusefs(&["backup", "verify"])?;
+    let other = stack.mount(VOLUME, &[])?;
+    for n in 0..files {
+        ensure!(fs::read(stack.at(other).join(n.to_string()))? == [7; 2000], "file {n} has changed");
+    }
+    Ok(())
 }
 
 fn start(release: &Path, clocks: &Path) -> Result<Stack> {

@@ -138,9 +138,11 @@ macro_rules! tables {
             fn memory(&self) -> u64 {
                 0 $(+ self.$name.bytes() + RECORD_BYTES * self.$name.len())*
             }
-            /// All trees with their numbers.
-            pub(crate) fn trees(&self) -> Vec<(u8, &PackedTree)> {
-                vec![$((<$record as Record>::TREE, self.$name.tree()),)*]
+            /// The trees with their numbers, except empty ones that do not exist yet at this feature level.
+            pub(crate) fn trees(&self, level: u32) -> Vec<(u8, &PackedTree)> {
+                let all = [$((level >= <$record as Record>::LEVEL || !self.$name.is_empty())
+                    .then(|| (<$record as Record>::TREE, self.$name.tree())),)*];
+                all.into_iter().flatten().collect()
             }
             /// Takes a block of a checkpoint's changes; an unknown tree needs an upgrade.
             pub(crate) fn load_changed(&mut self, tree: u8, block: &ChangedBlock<'_>) -> FsResult<()> {

@@ -67,7 +67,7 @@ impl Partition {
         out.write_all(MAGIC)?;
         write_frame(out, &self.header())?;
         let mut payload = Vec::with_capacity(8192);
-        for (number, tree) in self.t.trees() {
+        for (number, tree) in self.t.trees(self.level()) {
             for (at, records) in tree.blocks() {
                 payload.clear();
                 put_records(payload.u8(BLOCK).u8(number).u64(at), &records);
@@ -82,7 +82,7 @@ impl Partition {
         out.write_all(MAGIC)?;
         write_frame(out, &self.header())?;
         let mut payload = Vec::with_capacity(8192);
-        for (number, tree) in self.t.trees() {
+        for (number, tree) in self.t.trees(self.level()) {
             for ChangedBlock { at, from, to, records } in tree.changed(since) {
                 payload.clear();
                 payload.u8(RANGE).u8(number).u64(at).blob(from).bool(to.is_some()).blob(to.unwrap_or_default());
@@ -95,7 +95,7 @@ impl Partition {
     /// About how many bytes [`Partition::write_changes`] writes, and how many [`Partition::write_to`] does. Looks at
     /// each block.
     pub fn snapshot_bytes(&self, since: u64) -> (u64, u64) {
-        let trees = self.t.trees().into_iter().map(|(_, tree)| tree.snapshot_bytes(since));
+        let trees = self.t.trees(self.level()).into_iter().map(|(_, tree)| tree.snapshot_bytes(since));
         trees.fold((0, 0), |(changed, all), tree| (changed + tree.0, all + tree.1))
     }
     fn write_end(&self, out: &mut dyn Write) -> io::Result<()> {

@@ -65,6 +65,9 @@ pub enum RecordHome {
 pub trait Record: Sized {
     /// Number of its tree in snapshots and digests; never reused.
     const TREE: u8;
+    /// The first feature level at which its tree can have records. Below it, the last release reads our snapshots and
+    /// refuses a tree that it does not know. Trees of that release need no level.
+    const LEVEL: u32 = 1;
     /// Key.
     type Key;
     /// What the record with this key belongs to.

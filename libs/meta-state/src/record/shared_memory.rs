@@ -2,7 +2,7 @@
 
 use super::{Record, RecordHome, wire::Wire};
 use crate::codec::{Get, Put};
-use fusefs_types::{FsResult, Ino, SessionId};
+use fusefs_types::{FsResult, Ino, SessionId, ops::SHARED_MEMORY_LEVEL};
 
 const VERSION: u8 = 1;
 
@@ -19,6 +19,7 @@ pub struct SharedMemory {
 
 impl Record for SharedMemory {
     const TREE: u8 = 62;
+    const LEVEL: u32 = SHARED_MEMORY_LEVEL;
     type Key = Ino;
     fn home(&self, key: &Ino) -> RecordHome {
         RecordHome::Key((*key).into())
