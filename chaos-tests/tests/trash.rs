@@ -272,3 +272,16 @@ fn names_reach_the_terminal_escaped() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "full: a rare case of the trash, on a cluster of its own"]
+fn a_tree_whose_paths_exceed_path_max_comes_back_whole() -> Result<()> {
+    let stack = stack(1)?;
+    let (root, name) = (stack.at(0), "d".repeat(250));
+    sh(root, "bash", &["-ec", &format!("for _ in $(seq 20); do mkdir {name}; cd -P {name}; echo x >file; done")])?;
+    fs::write(root.join("last"), "")?;
+    until_old(&root.join("last"))?;
+    sh(root, "rm", &["-r", &name])?;
+    stack.fusefs(&["trash", "restore", &root.display().to_string(), &name])?;
+    sh(root, "bash", &["-ec", "test $(find . -name file -size 2c | wc -l) = 20"]).map(drop)
+}

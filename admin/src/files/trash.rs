@@ -8,15 +8,21 @@ use fusefs_types::{
     FileKind, Ino, limits,
     trash::{RemovedId, RemovedName, TRASH_XATTR, read_page},
 };
-use rustix::io::Errno;
+use rustix::{
+    fs::{AtFlags, Mode, OFlags},
+    io::Errno,
+};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
     fs,
     io::{self, ErrorKind},
-    os::unix::{ffi::OsStrExt, fs::MetadataExt},
+    os::{
+        fd::OwnedFd,
+        unix::{ffi::OsStrExt, fs::MetadataExt},
+    },
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
 };
 
 /// Names that are given back or up at the same time. Each waits for a few round trips.
@@ -111,30 +117,44 @@ impl<'a> Trash<'a> {
     /// Gives names back, and to directories what was removed from them.
     pub fn restore(&self, names: &[String], suffix: &str, dry_run: bool) -> Vec<TrashOutcome> {
         let count = NameCount::begin(self.observer, "restored", self.rows(names, true).len());
-        let mut todo: Vec<(PathBuf, Ino, bool)> =
-            self.places.iter().map(|(at, ino)| (at.clone(), *ino, true)).collect();
-        let mut done = Vec::new();
-        while let Some((at, ino, top)) = todo.pop() {
-            let meant = self.of(ino).iter().filter(|n| !top || is_meant(n, names));
+        let mut todo = Vec::from_iter(self.places.iter().map(|(at, ino)| (at.clone(), *ino, None::<Arc<OpenDir>>)));
+        let mut done = self.unmatched(names);
+        while let Some((at, ino, parent)) = todo.pop() {
+            let meant = self.of(ino).iter().filter(|n| parent.is_some() || is_meant(n, names));
             // Of several with one name the last one.
             let last: BTreeMap<&[u8], &RemovedName> = meant.map(|n| (n.name.as_bytes(), n)).collect();
             let last: Vec<&RemovedName> = last.into_values().collect();
-            let back = at_once(&last, &count, |name| give_back(name, &at, suffix, dry_run));
+            if last.is_empty() {
+                continue;
+            }
+            let dir = Arc::new(open_dir(&at, parent.as_deref()));
+            let back = at_once(&last, &count, |name| give_back(name, (&at, &dir), suffix, dry_run));
             let dirs = last.iter().zip(&back).filter(|(name, _)| name.kind == FileKind::Directory);
-            todo.extend(dirs.filter_map(|(name, back)| Some((back.to.clone()?, name.id.ino, false))));
+            todo.extend(dirs.filter_map(|(name, back)| Some((back.to.clone()?, name.id.ino, Some(dir.clone())))));
             done.extend(back);
         }
         done
     }
 
+    /// An error for each name that the trash lacks. A pattern may match nothing.
+    fn unmatched(&self, names: &[String]) -> Vec<TrashOutcome> {
+        let tops = self.places.iter().flat_map(|(_, ino)| self.of(*ino)).filter(|n| is_meant(n, &[]));
+        let present: BTreeSet<&[u8]> = tops.map(|n| n.name.as_bytes()).collect();
+        let missing = names.iter().filter(|name| !name.contains(['*', '?']) && !present.contains(name.as_bytes()));
+        let error = || Some("the trash has no such name of yours; see: fusefs trash list".to_owned());
+        missing.map(|name| TrashOutcome { path: name.into(), to: None, error: error() }).collect()
+    }
+
     /// Frees these names for good, with all that was below them.
     pub fn empty(&self, names: &[String], dry_run: bool) -> Vec<TrashOutcome> {
         let rows = self.rows(names, true);
-        at_once(&rows, &NameCount::begin(self.observer, "freed", rows.len()), |row| TrashOutcome {
+        let mut done = self.unmatched(names);
+        done.extend(at_once(&rows, &NameCount::begin(self.observer, "freed", rows.len()), |row| TrashOutcome {
             path: row.path.clone(),
             to: None,
             error: if dry_run { None } else { give_up(row).err().map(|e| e.to_string()) },
-        })
+        }));
+        done
     }
 }
 
@@ -244,21 +264,34 @@ fn give_up(row: &Row<'_>) -> io::Result<()> {
     if row.name.kind == FileKind::Directory { fs::remove_dir(hidden) } else { fs::remove_file(hidden) }
 }
 
-fn give_back(name: &RemovedName, dir: &Path, suffix: &str, dry_run: bool) -> TrashOutcome {
+/// A directory that gets names back. In a dry run it may not exist.
+type OpenDir = Result<OwnedFd, Errno>;
+
+/// Opens a restored directory through its parent, since its path can be longer than the kernel accepts.
+fn open_dir(path: &Path, parent: Option<&OpenDir>) -> OpenDir {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let Some(parent) = parent else { return rustix::fs::open(path, flags, Mode::empty()) };
+    let name = path.file_name().unwrap_or_default();
+    rustix::fs::openat(parent.as_ref().map_err(|e| *e)?, name, flags | OFlags::NOFOLLOW, Mode::empty())
+}
+
+fn give_back(name: &RemovedName, (at, dir): (&Path, &OpenDir), suffix: &str, dry_run: bool) -> TrashOutcome {
     let own = OsStr::from_bytes(name.name.as_bytes());
-    let path = dir.join(own);
-    let rename = |to: &Path| match fs::symlink_metadata(to) {
-        Ok(_) => Err(ErrorKind::AlreadyExists.into()),
-        Err(_) if dry_run => Ok(()),
+    let path = at.join(own);
+    let rename = |to: &OsStr| match dir {
+        Ok(dir) if rustix::fs::statat(dir, to, AtFlags::SYMLINK_NOFOLLOW).is_ok() => {
+            Err(ErrorKind::AlreadyExists.into())
+        }
+        _ if dry_run => Ok(()),
         // The cluster looks again, and replaces nothing.
-        Err(_) => fs::rename(dir.join(name.id.hidden_name()), to),
+        Ok(dir) => rustix::fs::renameat(dir, name.id.hidden_name(), dir, to).map_err(io::Error::from),
+        Err(error) => Err(io::Error::from(*error)),
     };
     let mut other = own.to_owned();
     other.push(suffix);
-    let (mut to, mut done): (PathBuf, io::Result<()>) = (path.clone(), rename(&path));
+    let (mut to, mut done): (PathBuf, io::Result<()>) = (path.clone(), rename(own));
     if !suffix.is_empty() && done.as_ref().is_err_and(|e| e.kind() == ErrorKind::AlreadyExists) {
-        to = dir.join(other);
-        done = rename(&to);
+        (to, done) = (at.join(&other), rename(&other));
     }
     let error = done.err().map(|e| match e.kind() {
         ErrorKind::CrossesDevices => "it has other names; restore it where the same quota counts".to_owned(),
@@ -313,5 +346,10 @@ mod tests {
         let back = trash.restore(&["*".to_owned()], ".old", true);
         let back: Vec<_> = back.iter().map(|o| o.to.clone().unwrap().display().to_string()).collect();
         assert_eq!(back, ["/nowhere/d", "/nowhere/f", "/nowhere/d/g"]);
+        let names = ["f", "typo", "*.o"].map(String::from);
+        for done in [trash.restore(&names, "", true), trash.empty(&names, true)] {
+            let failed = Vec::from_iter(done.iter().filter(|o| o.error.is_some()).map(|o| &o.path));
+            assert_eq!(failed, [Path::new("typo")]);
+        }
     }
 }
