@@ -224,8 +224,8 @@ fn a_snapshot_is_deleted_only_when_its_name_is_typed() -> Result<()> {
     let stack = Stack::start(TWO)?;
     stack.fusefs(&["volume", "create", "home"])?;
     stack.fusefs(&["snapshot", "create", "home", "monday", "--now"])?;
-    for (reply, outcome) in [("no", "nothing was done"), ("monday", "is deleted")] {
-        let terminal = Terminal::start(&stack, reply, "snapshot delete monday")?;
+    for (reply, pipe, outcome) in [("no", " | cat", "nothing was done"), ("monday", "", "is deleted")] {
+        let terminal = Terminal::start(&stack, reply, &format!("snapshot delete monday{pipe}"))?;
         let shows = |text| terminal.shows(|screen| screen.find(text).map(drop).context(text));
         shows("Type `monday`")?;
         terminal.types(reply)?;

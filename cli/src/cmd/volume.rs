@@ -307,10 +307,9 @@ pub async fn session(volume: &str, masters: Vec<String>, credential: Bytes) -> R
     Ok(open_session(&settings, components, Attach { mount, session: SessionId(0), token }).await?)
 }
 
-/// Whether a command that scripts run without `--yes` asks for confirmation.
+/// Whether a command that scripts run without `--yes` asks for confirmation. The question goes to standard error.
 pub(super) fn may_ask(yes: bool, output: Output) -> bool {
-    use std::io::{stderr, stdin, stdout};
-    !yes && !output.json && stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal()
+    !yes && !output.json && std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
 }
 
 /// Asks before a new schedule drops backups.
