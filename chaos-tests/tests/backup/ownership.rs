@@ -118,7 +118,7 @@ fn mounts_confirm_an_address_also_in_a_cluster_without_a_token() -> Result<()> {
     let _metanode = start(format!("metanode --listen {metanode} --data-dir {dir}/metanode --master {master}"))?;
     eventually(SOON, || run(&format!("store add main {}/{BUCKET}", s3.endpoint)).map(|_| true))?;
     eventually(SOON, || run("volume create work --partitions 1").map(|_| true))?;
-    let mut mount = start(format!("mount work {dir}/point --master {master}"))?;
+    let mut mount = start(format!("mount work {dir}/point --master {master} --no-keeper"))?;
     mount.wait_for(|| is_mounted(&point))?;
     let said = run(&format!("store set-address main {}/{BUCKET}", s3.endpoint))?;
     ensure!(!said.contains("may still write"), "{said}");
