@@ -158,7 +158,7 @@ fn umount_of_a_dead_mount_fails_if_its_journal_has_changes() -> Result<()> {
         for signal in [Signal::SIGSTOP, Signal::SIGKILL] {
             MountedClient::signal(&processes, signal)?;
         }
-        eventually(SOON, || Ok(!fusefs_mount_host::dirs::left_journals(&point).is_empty()))?;
+        eventually(SOON, || Ok(!fusefs_mount_host::dirs::left_journals(&point, None).is_empty()))?;
         eventually(SOON, || Ok(fusefs_mount_host::dirs::find(&point).is_empty()))?;
         stack.servers.metanodes[0].signal(Signal::SIGCONT)?;
         let out = if is_own_command {

@@ -100,7 +100,10 @@ fn a_commit_that_never_arrived_spares_newer_data_too() -> Result<()> {
     all.stack.servers.metanodes[0].start()?;
     write(&b.join("db"), b'B', 8192)?.sync_all()?;
     ensure!(mount_again(&mut all)?.len() == 1, "the journal is not parked");
-    expect(&a.join("db"), &[b'B'; 8192])
+    expect(&a.join("db"), &[b'B'; 8192])?;
+    let unmounted = all.stack.fusefs_raw(&["umount", &a.display().to_string()])?;
+    ensure!(String::from_utf8_lossy(&unmounted.stderr).contains("a parked journal has changes"), "{unmounted:?}");
+    Ok(())
 }
 
 #[test]

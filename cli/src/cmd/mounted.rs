@@ -46,8 +46,9 @@ pub fn umount(a: &UmountArgs) -> Result<()> {
     dirs::release_point(&point);
     let Some(mount) = before else {
         told(a, (true, false, Vec::new()), "")?;
-        return if a.lazy { Ok(()) } else { check_left(&point) };
+        return if a.lazy { Ok(()) } else { check_left(&point, None) };
     };
+    let state = mount.state();
     let end = wait(mount);
     match end {
         Unmounted::Ended => told(a, (true, true, Vec::new()), "")?,
@@ -66,15 +67,15 @@ pub fn umount(a: &UmountArgs) -> Result<()> {
         Unmounted::Writing => {}
     }
     check(&end)?;
-    check_left(&point)
+    check_left(&point, state.as_deref())
 }
 
 /// An error if a mount at this place has died with pending changes. Parked ones, which stay until their owner decides,
 /// are only named.
 #[cfg(target_os = "linux")]
-pub(super) fn check_left(point: &Path) -> Result<()> {
+pub(super) fn check_left(point: &Path, state: Option<&Path>) -> Result<()> {
     let (parked, dead): (Vec<_>, Vec<_>) =
-        dirs::left_journals(point).into_iter().partition(|dir| dirs::places::is_parked(dir));
+        dirs::left_journals(point, state).into_iter().partition(|dir| dirs::places::is_parked(dir));
     for dir in parked {
         eprintln!(
             "fusefs: a parked journal has changes that are in no volume; see: fusefs journal list {}",

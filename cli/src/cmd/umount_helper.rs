@@ -37,8 +37,11 @@ pub fn umount_helper(args: &[OsString]) -> Result<ExitCode> {
     if let Some((mount, device, point)) = watched
         && copies::device(&point) != device
     {
+        let state = mount.as_ref().and_then(|mount| mount.state());
         let end = mount.map_or(Unmounted::Ended, mounted::wait);
-        mounted::check(&end).and_then(|()| mounted::check_left(&point)).with_context(|| point.display().to_string())?;
+        mounted::check(&end)
+            .and_then(|()| mounted::check_left(&point, state.as_deref()))
+            .with_context(|| point.display().to_string())?;
         if end == (Unmounted::Copied { flushed: false }) {
             eprintln!("fusefs: {}: a copy of the mount is still served, and has pending changes", point.display());
         }

@@ -136,6 +136,11 @@ impl Unmounting {
         Some(Unmounting { runtime: runtime.to_owned(), supervisor, id, fuse, state })
     }
 
+    /// The mount's state directory.
+    pub fn state(&self) -> Option<PathBuf> {
+        self.state.clone()
+    }
+
     /// Waits for the end, at most `limit`. A connection that lives on after a regular unmount has other users. Then
     /// this only waits until the journal is empty: that takes some seconds, unless the store is away or the others go
     /// on writing.

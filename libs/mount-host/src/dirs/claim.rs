@@ -114,9 +114,11 @@ pub fn connect_client(point: &Path) -> io::Result<OwnedFd> {
 }
 
 /// The journals with pending changes that mounts at `point` have left and no process serves, the parked ones included.
-pub fn left_journals(point: &Path) -> Vec<PathBuf> {
-    let Ok(root) = state_root() else { return Vec::new() };
-    let states = (0..GENERATIONS).map(|n| root.join(key(point, n))).filter(|state| state.is_dir());
+/// `state` is a state directory that such a mount had, which may lie elsewhere.
+pub fn left_journals(point: &Path, state: Option<&Path>) -> Vec<PathBuf> {
+    let usual = state_root().into_iter().flat_map(|root| (0..GENERATIONS).map(move |n| root.join(key(point, n))));
+    let states = std::collections::BTreeSet::from_iter(usual.chain(state.map(Path::to_owned)));
+    let states = states.into_iter().filter(|state| state.is_dir());
     let all = states.flat_map(|state| places::parked_in(&state).into_iter().chain([state]));
     all.filter(|dir| !places::in_use(dir) && !super::journal::is_empty(dir)).collect()
 }
