@@ -1,6 +1,6 @@
 //! Uploads to and deletes in a store only if it shows the volume's marker (PROTOCOL 90). A server that was started on
 //! an empty disk takes any object and confirms any deletion. Once the right disk is back, no reader would find the
-//! former, and nobody would repeat the latter.
+//! former, and garbage collection would not repeat the latter.
 //!
 //! HTTP clients and proxies reconnect without an error, so a replaced server may cause none. The marker is therefore
 //! read beside each upload, which adds no latency. A proxy or a disk can be switched at any moment, so uploads share no
