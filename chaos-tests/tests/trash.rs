@@ -283,5 +283,29 @@ fn a_tree_whose_paths_exceed_path_max_comes_back_whole() -> Result<()> {
     until_old(&root.join("last"))?;
     sh(root, "rm", &["-r", &name])?;
     stack.fusefs(&["trash", "restore", &root.display().to_string(), &name])?;
-    sh(root, "bash", &["-ec", "test $(find . -name file -size 2c | wc -l) = 20"]).map(drop)
+    sh(root, "bash", &["-ec", "test $(find . -name file -size 2c | wc -l) = 20"])?;
+    let partly = stack.fusefs_raw(&["trash", "restore", "--recursive", &root.display().to_string(), "*"])?;
+    ensure!(String::from_utf8_lossy(&partly.stderr).contains("1 of 1 could not be restored"), "{partly:?}");
+    Ok(())
+}
+
+#[test]
+fn a_restored_tree_lacks_what_programs_had_removed_there_earlier() -> Result<()> {
+    let stack = stack(1)?;
+    let (root, app) = (stack.at(0), stack.at(0).join("app"));
+    fs::create_dir(&app)?;
+    ["db", "db-wal"].iter().try_for_each(|name| fs::write(app.join(name), "old"))?;
+    until_old(&app.join("db-wal"))?;
+    fs::remove_file(app.join("db-wal"))?;
+    // Each step is clearly later than the one before.
+    for (text, seconds) in [("changed", 1), ("new", 3)] {
+        fs::write(app.join("db"), text)?;
+        let age = || anyhow::Ok(fs::metadata(app.join("db"))?.modified()?.elapsed().unwrap_or_default());
+        eventually(SOON, || Ok(age()?.as_secs() >= seconds))?;
+    }
+    fs::remove_dir_all(&app)?;
+    let said = stack.fusefs_raw(&["trash", "restore", &root.display().to_string(), "app"])?;
+    ensure!(said.status.success() && String::from_utf8_lossy(&said.stderr).contains("1 name(s)"), "{said:?}");
+    ensure!(fs::read(app.join("db"))? == b"new" && !app.join("db-wal").exists());
+    stack.fusefs(&["trash", "restore", &app.display().to_string(), "db-wal"]).map(drop)
 }

@@ -1,11 +1,13 @@
 //! What was removed from a directory and is still kept (`docs/design/metadata.md`). All of it goes
 //! through the mount, so that the kernel checks what the user may do there.
 
+mod last_state;
+
 use super::place;
 use crate::{Meter, Observer};
 use anyhow::{Context, Result};
 use fusefs_types::{
-    FileKind, Ino, limits,
+    FileKind, Hlc, Ino, limits,
     trash::{RemovedId, RemovedName, TRASH_XATTR, read_page},
 };
 use rustix::{
@@ -23,6 +25,7 @@ use std::{
     },
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
+    time::UNIX_EPOCH,
 };
 
 /// Names that are given back or up at the same time. Each waits for a few round trips.
@@ -47,6 +50,8 @@ pub struct Trash<'a> {
     names: BTreeMap<Ino, Vec<RemovedName>>,
     /// The directories.
     places: Vec<(PathBuf, Ino)>,
+    /// Directories below them that could not be listed, although the user may do that, and why.
+    unread: Vec<(PathBuf, String)>,
     observer: &'a dyn Observer,
 }
 
@@ -88,7 +93,32 @@ impl<'a> Trash<'a> {
             next = more;
         }
         all.values_mut().for_each(|names| names.sort_by_key(|n| n.id.removed));
-        Ok(Trash { names: all, places: places(observer, from)?, observer })
+        let mut trash = Trash { names: all, places: Vec::new(), unread: Vec::new(), observer };
+        trash.find_places(from)?;
+        Ok(trash)
+    }
+
+    /// Finds the directory, or all directories below it, too.
+    fn find_places(&mut self, from: TrashScope<'_>) -> Result<()> {
+        let top = fs::metadata(from.dir).with_context(|| from.dir.display().to_string())?;
+        self.places.push((from.dir.to_owned(), place::inode(&from.dir.join("."), &top)));
+        let mut next = 0;
+        while let Some((dir, _)) = self.places.get(next).filter(|_| from.recursive).cloned() {
+            next += 1;
+            match fs::read_dir(&dir).and_then(|entries| entries.collect::<io::Result<Vec<_>>>()) {
+                Ok(entries) => self.places.extend(entries.iter().filter_map(|entry| {
+                    let found = entry.metadata().ok().filter(|m| m.is_dir() && m.dev() == top.dev())?;
+                    Some((entry.path(), place::inode(&entry.path(), &found)))
+                })),
+                Err(e) => {
+                    self.observer.notice(&format!("{}: {e}", dir.display()));
+                    if !matches!(e.kind(), ErrorKind::PermissionDenied | ErrorKind::NotFound) {
+                        self.unread.push((dir, e.to_string()));
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     fn of(&self, dir: Ino) -> &[RemovedName] {
@@ -114,45 +144,72 @@ impl<'a> Trash<'a> {
         rows
     }
 
-    /// Gives names back, and to directories what was removed from them.
+    /// Gives names back, and to directories what they had when they were deleted.
     pub fn restore(&self, names: &[String], suffix: &str, dry_run: bool) -> Vec<TrashOutcome> {
         let count = NameCount::begin(self.observer, "restored", self.rows(names, true).len());
-        let mut todo = Vec::from_iter(self.places.iter().map(|(at, ino)| (at.clone(), *ino, None::<Arc<OpenDir>>)));
-        let mut done = self.unmatched(names);
-        while let Some((at, ino, parent)) = todo.pop() {
-            let meant = self.of(ino).iter().filter(|n| parent.is_some() || is_meant(n, names));
+        // Below a restored directory: the open parent, and when the deletion of the tree began.
+        let mut todo: Vec<(PathBuf, Ino, Option<(Arc<OpenDir>, Hlc)>)> =
+            self.places.iter().map(|(at, ino)| (at.clone(), *ino, None)).collect();
+        let (mut done, mut earlier) = (self.unmatched(names), 0);
+        while let Some((at, ino, below)) = todo.pop() {
+            let since = below.as_ref().map(|(_, since)| *since);
+            let meant = self.of(ino).iter().filter(|n| since.is_some() || is_meant(n, names));
             // Of several with one name the last one.
             let last: BTreeMap<&[u8], &RemovedName> = meant.map(|n| (n.name.as_bytes(), n)).collect();
-            let last: Vec<&RemovedName> = last.into_values().collect();
+            let (last, left): (Vec<_>, Vec<_>) = last.into_values().partition(|n| Some(n.id.removed) >= since);
+            earlier += left.len();
             if last.is_empty() {
                 continue;
             }
-            let dir = Arc::new(open_dir(&at, parent.as_deref()));
-            let back = at_once(&last, &count, |name| give_back(name, (&at, &dir), suffix, dry_run));
-            let dirs = last.iter().zip(&back).filter(|(name, _)| name.kind == FileKind::Directory);
-            todo.extend(dirs.filter_map(|(name, back)| Some((back.to.clone()?, name.id.ino, Some(dir.clone())))));
+            let dir = Arc::new(open_dir(&at, below.as_ref().map(|(parent, _)| &**parent)));
+            let back = at_once(&last, |name| count.one_more(give_back(name, (&at, &dir), suffix, dry_run)));
+            for (name, back) in last.iter().zip(&back).filter(|(name, _)| name.kind == FileKind::Directory) {
+                let below = || (dir.clone(), since.unwrap_or_else(|| self.deleted_since(name, &at)));
+                todo.extend(back.to.clone().map(|to| (to, name.id.ino, Some(below()))));
+            }
             done.extend(back);
+        }
+        if earlier > 0 {
+            self.observer.notice(&format!(
+                "{earlier} name(s) were removed before the last write in their tree, and stay in the trash; see: \
+                 fusefs trash list --recursive DIRECTORY"
+            ));
         }
         done
     }
 
-    /// An error for each name that the trash lacks. A pattern may match nothing.
+    /// When the deletion of a directory's tree began. `via` is a directory that exists.
+    fn deleted_since(&self, top: &RemovedName, via: &Path) -> Hlc {
+        let (mut tree, mut next) = (vec![top], 0);
+        while let Some(&name) = tree.get(next) {
+            tree.extend(self.of(name.id.ino));
+            next += 1;
+        }
+        let mtime = |name: &&RemovedName| {
+            let modified = fs::symlink_metadata(via.join(name.id.hidden_name())).ok()?.modified().ok()?;
+            u64::try_from(modified.duration_since(UNIX_EPOCH).ok()?.as_nanos()).ok()
+        };
+        last_state::since(tree, |files| at_once(files, mtime))
+    }
+
+    /// An error for each name that the trash lacks, and for each unread directory. A pattern may match nothing.
     fn unmatched(&self, names: &[String]) -> Vec<TrashOutcome> {
         let tops = self.places.iter().flat_map(|(_, ino)| self.of(*ino)).filter(|n| is_meant(n, &[]));
         let present: BTreeSet<&[u8]> = tops.map(|n| n.name.as_bytes()).collect();
         let missing = names.iter().filter(|name| !name.contains(['*', '?']) && !present.contains(name.as_bytes()));
-        let error = || Some("the trash has no such name of yours; see: fusefs trash list".to_owned());
-        missing.map(|name| TrashOutcome { path: name.into(), to: None, error: error() }).collect()
+        let missing = missing.map(|name| (name.into(), "the trash has no such name of yours".to_owned()));
+        let all = missing.chain(self.unread.iter().cloned());
+        all.map(|(path, error)| TrashOutcome { path, to: None, error: Some(error) }).collect()
     }
 
     /// Frees these names for good, with all that was below them.
     pub fn empty(&self, names: &[String], dry_run: bool) -> Vec<TrashOutcome> {
         let rows = self.rows(names, true);
         let mut done = self.unmatched(names);
-        done.extend(at_once(&rows, &NameCount::begin(self.observer, "freed", rows.len()), |row| TrashOutcome {
-            path: row.path.clone(),
-            to: None,
-            error: if dry_run { None } else { give_up(row).err().map(|e| e.to_string()) },
+        let count = NameCount::begin(self.observer, "freed", rows.len());
+        done.extend(at_once(&rows, |row| {
+            let error = if dry_run { None } else { give_up(row).err().map(|e| e.to_string()) };
+            count.one_more(TrashOutcome { path: row.path.clone(), to: None, error })
         }));
         done
     }
@@ -190,30 +247,6 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
     pattern[p..].iter().all(|c| *c == b'*')
 }
 
-/// The directory, or all directories below it, too.
-fn places(observer: &dyn Observer, from: TrashScope<'_>) -> Result<Vec<(PathBuf, Ino)>> {
-    let top = fs::metadata(from.dir).with_context(|| from.dir.display().to_string())?;
-    let mut all = vec![(from.dir.to_owned(), place::inode(&from.dir.join("."), &top))];
-    let mut next = 0;
-    while from.recursive && next < all.len() {
-        let dir = all[next].0.clone();
-        next += 1;
-        let entries = fs::read_dir(&dir).and_then(|entries| entries.collect::<io::Result<Vec<_>>>());
-        let entries = match entries {
-            Ok(entries) => entries,
-            Err(e) => {
-                observer.notice(&format!("{}: {e}", dir.display()));
-                continue;
-            }
-        };
-        for entry in entries {
-            let found = entry.metadata().ok().filter(|m| m.is_dir() && m.dev() == top.dev());
-            all.extend(found.map(|m| (entry.path(), place::inode(&entry.path(), &m))));
-        }
-    }
-    Ok(all)
-}
-
 fn refused(e: Errno, dir: &Path) -> anyhow::Error {
     let why = match e {
         Errno::NODATA | Errno::OPNOTSUPP => "this is no directory in a volume of fusefs",
@@ -234,22 +267,18 @@ impl NameCount {
         NameCount { done: Mutex::new((0, observer.begin((verb, "names"), 0))), all: all as u64 }
     }
 
-    fn one_more(&self) {
+    fn one_more(&self, outcome: TrashOutcome) -> TrashOutcome {
         let mut done = self.done.lock().unwrap_or_else(PoisonError::into_inner);
         let (n, progress) = &mut *done;
         *n += 1;
         progress.at(*n, self.all);
+        outcome
     }
 }
 
 /// Does something for each item, a few at the same time.
-fn at_once<T: Sync, R: Send>(items: &[T], count: &NameCount, work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+fn at_once<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let part = items.len().div_ceil(AT_ONCE).max(1);
-    let work = |item: &T| {
-        let done = work(item);
-        count.one_more();
-        done
-    };
     let work = &work;
     std::thread::scope(|s| {
         let threads: Vec<_> =
@@ -303,7 +332,7 @@ fn give_back(name: &RemovedName, (at, dir): (&Path, &OpenDir), suffix: &str, dry
 #[cfg(test)]
 mod tests {
     use super::*;
-    use fusefs_types::{Hlc, Name};
+    use fusefs_types::Name;
 
     fn removed(ino: u64, parent: u64, name: &str, kind: FileKind) -> RemovedName {
         let id = RemovedId { ino: Ino(ino), removed: Hlc(1_790_000_000_000_000_000 + ino) };
@@ -328,7 +357,8 @@ mod tests {
     #[test]
     fn a_removed_directory_has_its_files_below_it_and_the_last_of_several_comes_back() {
         let places = vec![(PathBuf::from("/nowhere"), Ino(1))];
-        let mut trash = Trash { names: BTreeMap::new(), places, observer: &crate::progress::Unobserved };
+        let mut trash =
+            Trash { names: BTreeMap::new(), places, unread: Vec::new(), observer: &crate::progress::Unobserved };
         let kinds = (FileKind::Regular, FileKind::Directory);
         trash.names.insert(
             Ino(1),
