@@ -85,19 +85,24 @@ pub fn a_rolling_upgrade_of_partitions_whose_levels_lag_fails_no_call() -> Resul
 /// Checkpoints and images that hold only changes are encoded apart from whole ones, so both kinds are written.
 pub fn the_last_release_reads_what_a_metanode_stores_before_the_levels_rise() -> Result<()> {
     let (old, new) = (last_release()?, program()?);
-    let mut stack = Stack::start_program(&old, Shape { masters: 1, metanodes: 1 }, &[("FUSEFS_BACKUP_MS", "0")])?;
-    stack.fusefs(&["volume", "create", VOLUME, "--partitions", "1"])?;
+    let mut stack = Stack::start_program(&old, Shape { masters: 1, metanodes: 3 }, &[("FUSEFS_BACKUP_MS", "0")])?;
+    stack.fusefs(&["volume", "create", VOLUME, "--partitions", "1", "--replicas", "3"])?;
     let mount = stack.mount(VOLUME, &[])?;
     let (settings, addr) = (stack.tmp().join("metanode.toml"), stack.dir.metanode_addrs().remove(0));
     fs::write(&settings, "checkpoint_bytes = 65536")?;
-    let mut metanode = stack.servers.metanodes.remove(0).env("FUSEFS_CONFIG", &settings.display().to_string());
+    let settings = settings.display().to_string();
+    let mut two = Vec::from_iter(stack.servers.metanodes.drain(..2).map(|node| node.env("FUSEFS_CONFIG", &settings)));
     let mut restart = |program: &Path| {
-        metanode.stop().context("the metanode did not run")?;
-        metanode.set_program(program);
-        metanode.start()?;
-        metanode.wait_http("/readyz")
+        two.iter_mut().try_for_each(|metanode| {
+            metanode.stop().context("the metanode did not run")?;
+            metanode.set_program(program);
+            metanode.start()?;
+            metanode.wait_http("/readyz")
+        })
     };
     restart(&new)?;
+    // The third keeps the level down, and must not lead, since the leader writes the images.
+    stack.servers.metanodes[0].stop().context("the metanode did not run")?;
     let (mut files, checkpoints) = (0, || metric(&addr, "fusefs_raft_checkpoints_total"));
     for round in 1..=3 {
         eventually(SOON, || {
@@ -109,6 +114,8 @@ pub fn the_last_release_reads_what_a_metanode_stores_before_the_levels_rise() ->
         })?;
         stack.fusefs(&["snapshot", "create", VOLUME, &format!("round{round}"), "--now"])?;
     }
+    stack.servers.metanodes[0].start()?;
+    stack.servers.metanodes[0].wait_http("/readyz")?;
     restart(&old)?;
     eventually(SOON, || stack.fusefs(&["status"]).map(|_| true))?;
     stack.fusefs(&["backup", "verify"])?;
