@@ -45,6 +45,7 @@ const TESTS: &[NamedTest] = named_tests! {
     upgrade::a_rolling_upgrade_and_its_rollback_fail_no_call,
     #[ignore = "full: repeats the upgrade from a rare state"]
     upgrade::a_rolling_upgrade_of_partitions_whose_levels_lag_fails_no_call,
+    #[ignore = "full: repeats a test of the snapshot's format with processes"]
     upgrade::the_last_release_reads_what_a_metanode_stores_before_the_levels_rise,
     shared::locks_between_two_mounts_survive_kills_of_both,
     #[ignore = "full: waits out an outage"]

@@ -40,7 +40,9 @@ pub fn a_rolling_upgrade_and_its_rollback_fail_no_call() -> Result<()> {
     set_clocks(&stack, clocks.path(), 0)?;
     let mut load = Load::start(stack, seed(501))?;
     load.upgrade(&new)?;
-    ensure!(load.levels()? == (RELEASED_MASTER_LEVEL, RELEASED_LEVEL), "a level has risen: {:?}", load.levels());
+    let logs = || Vec::from_iter(load.world.stack.servers.masters.iter().map(Child::log_tail)).join("\n");
+    let levels = load.levels()?;
+    ensure!(levels == (RELEASED_MASTER_LEVEL, RELEASED_LEVEL), "a level has risen: {levels:?}\n{}", logs());
     load.switch_mount(&old)?;
     load.roll(|stack| &mut stack.servers.masters, &old)?;
     load.roll(|stack| &mut stack.servers.metanodes, &old)?;

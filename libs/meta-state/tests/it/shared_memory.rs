@@ -106,3 +106,20 @@ fn below_its_level_a_partition_does_what_replicas_do_that_ignore_the_evidence() 
     });
     assert_eq!(digests[0], digests[1]);
 }
+
+/// The last release refuses a tree that it does not know, even an empty one.
+#[test]
+fn changes_name_its_tree_only_from_its_level_on() {
+    const RANGE_OF_TREE: [u8; 2] = [4, 62];
+    for level in [SHARED_MEMORY_LEVEL - 1, SHARED_MEMORY_LEVEL] {
+        let mut stream = Vec::new();
+        File::at(level).0.p.write_changes(0, &mut stream).unwrap();
+        let (mut frames, mut is_named) = (&stream[b"FUSEFSMP".len()..], false);
+        while let Some((head, rest)) = frames.split_first_chunk::<8>() {
+            let (payload, next) = rest.split_at(u32::from_le_bytes(*head.first_chunk().unwrap()) as usize);
+            is_named |= payload.starts_with(&RANGE_OF_TREE);
+            frames = next;
+        }
+        assert_eq!(is_named, level == SHARED_MEMORY_LEVEL);
+    }
+}
