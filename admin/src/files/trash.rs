@@ -187,7 +187,7 @@ impl<'a> Trash<'a> {
         }
         let mtime = |name: &&RemovedName| {
             let modified = fs::symlink_metadata(via.join(name.id.hidden_name())).ok()?.modified().ok()?;
-            u64::try_from(modified.duration_since(UNIX_EPOCH).ok()?.as_nanos()).ok()
+            u64::try_from(modified.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos()).ok()
         };
         last_state::since(tree, |files| at_once(files, mtime))
     }

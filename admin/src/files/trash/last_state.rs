@@ -11,14 +11,16 @@ use fusefs_types::{FileKind, Hlc, trash::RemovedName};
 const PAUSE_NS: u64 = 2_000_000_000;
 
 /// The removals from this time on have deleted the tree. `tree` has the directory and all names below it. `mtimes`
-/// returns those of some files in ns, and is called only if the names were not removed in one run.
+/// returns those of some files in ns, and is called only if the names were not removed in one run. A file whose mtime
+/// is unknown may have been written until its removal.
 pub(super) fn since(mut tree: Vec<&RemovedName>, mtimes: impl FnOnce(&[&RemovedName]) -> Vec<Option<u64>>) -> Hlc {
     tree.sort_by_key(|name| name.id.removed);
     let pairs = tree.iter().zip(tree.iter().skip(1)).map(|(before, next)| (before.id.removed, next.id.removed));
     let Some((_, run)) = pairs.rev().find(|(before, next)| next.0 - before.0 > PAUSE_NS) else { return Hlc(0) };
     tree.retain(|name| name.kind == FileKind::Regular);
     // A time after a file's removal was set by a program.
-    let written = tree.iter().zip(mtimes(&tree)).filter_map(|(name, at)| at.filter(|at| *at <= name.id.removed.0));
+    let removed = tree.iter().map(|name| name.id.removed.0);
+    let written = removed.zip(mtimes(&tree)).filter_map(|(end, at)| Some(at.unwrap_or(end)).filter(|at| *at <= end));
     run.min(Hlc(written.max().unwrap_or(0)))
 }
 
@@ -28,6 +30,8 @@ mod tests {
     use fusefs_types::{Ino, Name, trash::RemovedId};
 
     const SECOND: u64 = 1_000_000_000;
+    /// The time of a file whose `stat` fails.
+    const UNKNOWN: u64 = u64::MAX;
 
     /// Of files with these times of their last write and their removal, those that come back.
     fn restored(files: &[(u64, u64)]) -> Vec<u64> {
@@ -41,7 +45,7 @@ mod tests {
             left_ms: 1,
         };
         let names = Vec::from_iter((0..).zip(files).map(removed));
-        let mtime = |name: &&RemovedName| Some(files[name.id.ino.0 as usize].0 * SECOND);
+        let mtime = |name: &&RemovedName| files[name.id.ino.0 as usize].0.checked_mul(SECOND);
         let since = since(names.iter().collect(), |some| some.iter().map(mtime).collect());
         names.iter().filter(|name| name.id.removed >= since).map(|name| name.id.ino.0).collect()
     }
@@ -49,6 +53,7 @@ mod tests {
     #[test]
     fn what_was_removed_before_the_last_write_stays_out() {
         assert_eq!(restored(&[(5, 20), (30, 90), (1, 91)]), [1, 2]);
+        assert_eq!(restored(&[(5, 20), (UNKNOWN, 90), (1, 91)]), [1, 2]);
     }
 
     #[test]
