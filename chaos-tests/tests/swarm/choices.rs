@@ -52,7 +52,7 @@ choices! {
         KillClient 80, KillKeeper 25, KillSupervisor 25, KillMetanode 40, KillMaster 30, PauseMount 35,
         PauseMetanode 30, PauseStore 30, Cut 35, Snapshot 35, Clone 30, Restore 25, Export 35, Undelete 35,
         SecondBucket 35, Eviction 30, RevokedToken 45, Probe 45, StrictBucket 70, Rekey 80, ChangeSource 85,
-        LateReplay 35,
+        LateReplay 35, LostMarker 60,
     }
 }
 

@@ -14,13 +14,14 @@ use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     replay::{Rng, nemesis::pause, proxy::GateMode},
     secrets::replace,
+    shell::sh,
     stack::{MountedClient, eventually},
     wires::End,
 };
 use fusefs_local_cluster::send_signal;
 use fusefs_mount_host::dirs::places::parked_in;
 use nix::{sys::signal::Signal, unistd::Pid};
-use std::{fs, time::Duration};
+use std::{fs, thread, time::Duration};
 
 /// Kills of a client in one event.
 const CLIENT_KILLS: u64 = 3;
@@ -90,6 +91,7 @@ impl SwarmWorld {
                 times = (self.gate.held() > before).into();
                 self.open_store();
             }
+            Event::LostMarker => self.hide_markers(time)?,
             Event::Cut => {
                 let (node, master) = (End::Metanode(server), End::Master(server));
                 let wires =
@@ -121,6 +123,27 @@ impl SwarmWorld {
             Event::Eviction => self.interrupt_holder(if self.seats[1].has_local_locks { 0 } else { seat % 2 }, rng)?,
         }
         self.tally.note(event, times);
+        Ok(())
+    }
+
+    /// The store shows no volume's marker for a while, as if it had started on an empty disk. No upload counts then.
+    fn hide_markers(&self, time: Duration) -> Result<()> {
+        let bucket = self.stack.bucket_dir();
+        let found = sh(&bucket, "sh", &["-c", "ls fusefs-volume-*/*/fusefs-marker"])?;
+        let hidden = |(n, key): (usize, &str)| (bucket.join(key), self.stack.tmp().join(format!("marker{n}")));
+        let markers = Vec::from_iter(found.lines().enumerate().map(hidden));
+        let mut writer = Application::start(&self.top())?;
+        markers.iter().try_for_each(|(marker, aside)| fs::rename(marker, aside))?;
+        writer.does("f = open('unmarked', O_WRONLY | O_CREAT); write(f, b'u' * 2**20)")?;
+        let sync = thread::spawn(move || writer.does("fsync(f); close(f); unlink('unmarked')"));
+        pause(time);
+        let has_waited = !sync.is_finished();
+        for (marker, aside) in markers {
+            fs::create_dir_all(marker.parent().context("no parent")?)?;
+            fs::rename(aside, marker)?;
+        }
+        sync.join().ok().context("a panic")??;
+        ensure!(has_waited, "fsync has succeeded into a store without the marker");
         Ok(())
     }
 
