@@ -46,6 +46,8 @@ const TESTS: &[NamedTest] = named_tests! {
     fence::a_detached_node_that_comes_back_cannot_write,
     #[ignore = "full: waits out an eviction"]
     eviction::only_a_frozen_node_is_evicted_and_its_pods_get_their_mount_back,
+    #[ignore = "full: waits for five minutes"]
+    eviction::no_call_fails_while_plugin_and_mount_host_are_down_for_five_minutes,
     cache::a_pod_that_is_scheduled_again_reads_its_model_with_no_get,
     #[ignore = "full: fills the node cache"]
     cache::volumes_share_one_limit_and_take_their_caches_with_them,
