@@ -29,6 +29,8 @@ class FileSystem(abc.ABC):
     def __init__(self, scope: Scope, distance: Distance) -> None:
         self.scope, self.distance = scope, distance
         self.mounts: list[subprocess.Popen[bytes]] = []
+        # The command that runs each mount's processes, if any.
+        self.launcher: list[Word] = []
 
     @abc.abstractmethod
     def mount_command(self, at: Path) -> list[Word]:
@@ -42,7 +44,7 @@ class FileSystem(abc.ABC):
         """A new client with empty caches, at the first free mount point. When it has ended, all its writes are committed."""
         at = next(at for n in itertools.count() if not (at := self.scope.mkdir(f"mnt-{n}")).is_mount())
         enter = list(self.distance.link.enter) if self.distance.link else []
-        client = self.scope.start(*enter, *self.mount_command(at), *options)
+        client = self.scope.start(*enter, *self.launcher, *self.mount_command(at), *options)
         self.mounts.append(client)
         try:
             self.scope.wait_for("the mount", at.is_mount, client, every_s=0.01)
