@@ -298,7 +298,7 @@ fn a_restored_tree_lacks_what_programs_had_removed_there_earlier() -> Result<()>
     until_old(&app.join("db-wal"))?;
     fs::remove_file(app.join("db-wal"))?;
     // Each step is clearly later than the one before.
-    for (text, seconds) in [("changed", 1), ("new", 3)] {
+    for (text, seconds) in [("changed", 1), ("new", 7)] {
         fs::write(app.join("db"), text)?;
         let age = || anyhow::Ok(fs::metadata(app.join("db"))?.modified()?.elapsed().unwrap_or_default());
         eventually(SOON, || Ok(age()?.as_secs() >= seconds))?;
@@ -307,5 +307,14 @@ fn a_restored_tree_lacks_what_programs_had_removed_there_earlier() -> Result<()>
     let said = stack.fusefs_raw(&["trash", "restore", &root.display().to_string(), "app"])?;
     ensure!(said.status.success() && String::from_utf8_lossy(&said.stderr).contains("1 name(s)"), "{said:?}");
     ensure!(fs::read(app.join("db"))? == b"new" && !app.join("db-wal").exists());
-    stack.fusefs(&["trash", "restore", &app.display().to_string(), "db-wal"]).map(drop)
+    stack.fusefs(&["trash", "restore", &app.display().to_string(), "db-wal"])?;
+
+    // Like a journal at a commit, it now goes after the last write.
+    fs::remove_file(app.join("db-wal"))?;
+    fusefs_chaos_tests::replay::nemesis::pause(std::time::Duration::from_secs(6));
+    fs::remove_dir_all(&app)?;
+    let said = stack.fusefs_raw(&["trash", "restore", &root.display().to_string(), "app"])?;
+    ensure!(said.status.code() == Some(1) && format!("{said:?}").contains("db-wal"), "{said:?}");
+    ensure!(fs::read(app.join("db"))? == b"new" && !app.join("db-wal").exists());
+    Ok(())
 }

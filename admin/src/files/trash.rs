@@ -7,9 +7,10 @@ use super::place;
 use crate::{Meter, Observer};
 use anyhow::{Context, Result};
 use fusefs_types::{
-    FileKind, Hlc, Ino, limits,
+    FileKind, Ino, limits,
     trash::{RemovedId, RemovedName, TRASH_XATTR, read_page},
 };
+use last_state::Deletion;
 use rustix::{
     fs::{AtFlags, Mode, OFlags},
     io::Errno,
@@ -30,6 +31,8 @@ use std::{
 
 /// Names that are given back or up at the same time. Each waits for a few round trips.
 const AT_ONCE: usize = 16;
+const IN_DOUBT: &str =
+    "it may have been removed before its tree, like a database's journal; if not, restore it by name";
 
 /// The part of a volume's trash that is looked at.
 #[derive(Clone, Copy, Debug)]
@@ -148,7 +151,7 @@ impl<'a> Trash<'a> {
     pub fn restore(&self, names: &[String], suffix: &str, dry_run: bool) -> Vec<TrashOutcome> {
         let count = NameCount::begin(self.observer, "restored", self.rows(names, true).len());
         // Below a restored directory: the open parent, and when the deletion of the tree began.
-        let mut todo: Vec<(PathBuf, Ino, Option<(Arc<OpenDir>, Hlc)>)> =
+        let mut todo: Vec<(PathBuf, Ino, Option<(Arc<OpenDir>, Deletion)>)> =
             self.places.iter().map(|(at, ino)| (at.clone(), *ino, None)).collect();
         let (mut done, mut earlier) = (self.unmatched(names), 0);
         while let Some((at, ino, below)) = todo.pop() {
@@ -156,8 +159,16 @@ impl<'a> Trash<'a> {
             let meant = self.of(ino).iter().filter(|n| since.is_some() || is_meant(n, names));
             // Of several with one name the last one.
             let last: BTreeMap<&[u8], &RemovedName> = meant.map(|n| (n.name.as_bytes(), n)).collect();
-            let (last, left): (Vec<_>, Vec<_>) = last.into_values().partition(|n| Some(n.id.removed) >= since);
-            earlier += left.len();
+            let is_part = |name: &&RemovedName| since.is_none_or(|since| name.id.removed >= since.surely);
+            let (last, left): (Vec<_>, Vec<_>) = last.into_values().partition(is_part);
+            for name in left {
+                if since.is_some_and(|since| name.id.removed >= since.at_most) {
+                    let path = at.join(OsStr::from_bytes(name.name.as_bytes()));
+                    done.push(TrashOutcome { path, to: None, error: Some(IN_DOUBT.to_owned()) });
+                } else {
+                    earlier += self.tree(name).len();
+                }
+            }
             if last.is_empty() {
                 continue;
             }
@@ -178,18 +189,23 @@ impl<'a> Trash<'a> {
         done
     }
 
-    /// When the deletion of a directory's tree began. `via` is a directory that exists.
-    fn deleted_since(&self, top: &RemovedName, via: &Path) -> Hlc {
+    /// A name with all that was below it.
+    fn tree<'n>(&'n self, top: &'n RemovedName) -> Vec<&'n RemovedName> {
         let (mut tree, mut next) = (vec![top], 0);
         while let Some(&name) = tree.get(next) {
             tree.extend(self.of(name.id.ino));
             next += 1;
         }
+        tree
+    }
+
+    /// When the deletion of a directory's tree began. `via` is a directory that exists.
+    fn deleted_since(&self, top: &RemovedName, via: &Path) -> Deletion {
         let mtime = |name: &&RemovedName| {
             let modified = fs::symlink_metadata(via.join(name.id.hidden_name())).ok()?.modified().ok()?;
             u64::try_from(modified.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos()).ok()
         };
-        last_state::since(tree, |files| at_once(files, mtime))
+        last_state::deletion(self.tree(top), |files| at_once(files, mtime))
     }
 
     /// An error for each name that the trash lacks, and for each unread directory. A pattern may match nothing.
@@ -332,7 +348,7 @@ fn give_back(name: &RemovedName, (at, dir): (&Path, &OpenDir), suffix: &str, dry
 #[cfg(test)]
 mod tests {
     use super::*;
-    use fusefs_types::Name;
+    use fusefs_types::{Hlc, Name};
 
     fn removed(ino: u64, parent: u64, name: &str, kind: FileKind) -> RemovedName {
         let id = RemovedId { ino: Ino(ino), removed: Hlc(1_790_000_000_000_000_000 + ino) };

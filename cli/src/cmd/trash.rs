@@ -34,7 +34,7 @@ pub fn run(command: TrashCommand) -> Result<()> {
         TrashCommand::Restore { from, names, suffix, dry_run, output } => {
             let back = read(&from)?.restore(&names, &suffix.unwrap_or_default(), dry_run);
             if back.is_empty() || back.iter().any(|outcome| outcome.error.is_some()) {
-                eprintln!("to complete a restore: fusefs trash restore --recursive --newer TIME DIRECTORY '*'");
+                eprintln!("see what is left, and restore it by name: fusefs trash list --recursive DIRECTORY");
             }
             report(&back, "restored", dry_run, output.json)
         }
