@@ -76,6 +76,10 @@ impl PointWish<'_> {
                 let volumes = stored.status();
                 let fitting: Vec<_> =
                     volumes.iter().flat_map(|v| self.fits(v, resumed).into_iter().map(move |p| (v, p))).collect();
+                let is_numbered = resumed.is_some() || matches!(self.name, CloneSource::Point(..));
+                if let Some(damage) = stored.damage.as_ref().filter(|_| !fitting.is_empty() && !is_numbered) {
+                    bail!("{damage}; its newest points are unknown, so name an older one as VOLUME@NUMBER");
+                }
                 let Some(family) = usable(env, &stored, !fitting.is_empty())? else { continue };
                 for (v, (status, is_snapshot)) in fitting {
                     let (bucket, cluster, family) = (bucket.clone(), cluster.cloned(), family.clone());

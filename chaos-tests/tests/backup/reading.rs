@@ -281,3 +281,19 @@ fn a_copy_counts_the_incomplete_point_that_it_has_written() -> Result<()> {
     says(&stack, 4, &copy, "work: 0 point(s); ")?;
     says(&stack, 4, &format!("{copy} --skip-damaged"), "work: 1 point(s), 1 incomplete; ")
 }
+
+#[test]
+fn an_export_takes_an_older_point_only_by_its_number_if_the_newest_catalog_is_damaged() -> Result<()> {
+    let mut stack = Stack::start_with(ONE, NO_BACKUPS)?;
+    run(&stack, "volume create work --partitions 1")?;
+    let mount = stack.mount("work", &[])?;
+    let first = fill(stack.at(mount), "first")?;
+    run(&stack, "snapshot create work first --now")?;
+    fill(stack.at(mount), "second")?;
+    run(&stack, "snapshot create work second --now")?;
+    ensure!(stack.servers.masters[0].kill());
+    flip_a_bit(&meta_files(&stack, "catalogs")?.pop().context("no catalog")?)?;
+    let line = format!("backup export {} work {}", url(&stack), stack.tmp().join("out").display());
+    says(&stack, 1, &line, "VOLUME@NUMBER")?;
+    ensure_export(&stack, &format!("{} work@1", url(&stack)), &first)
+}
