@@ -46,6 +46,7 @@ mod read_leases;
 mod recover;
 mod rotation;
 mod s3double;
+mod signed_urls;
 mod small_disk;
 mod small_files;
 mod smoke;

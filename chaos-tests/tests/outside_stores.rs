@@ -65,7 +65,7 @@ impl Newcomer {
 fn a_store_without_conditional_creates_is_added_with_its_marker() -> Result<()> {
     let said = Newcomer::start(Some(Dialect::NoConditions), &KEYS)?.add()?;
     ensure!(said.contains("501") && said.contains("ours:"), "{said}");
-    ensure!(said.contains("the masters' own AWS credentials") && !said.contains("keeps versions"), "{said}");
+    ensure!(said.contains("each mount gets signed URLs") && !said.contains("keeps versions"), "{said}");
     Ok(())
 }
 

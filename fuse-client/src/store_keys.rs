@@ -4,14 +4,18 @@
 use async_trait::async_trait;
 use fusefs_data_path::{
     ObjectStore, Sources, StoreError,
-    object::{self, KeySource, NoKeys, StoreKeys, sources::access_in},
+    object::{self, KeySource, NoKeys, StoreKeys, signing::UrlSource, sources::access_in},
 };
 use fusefs_meta_client::MetaClient;
 use fusefs_types::{
-    Clock,
+    Clock, FsError,
     cluster::{MasterCall, StoreRecord},
+    signing::SignRequest,
 };
 use std::sync::{Arc, Weak};
+
+const NO_SIGNER: &str =
+    "no metanode signs its requests; start the metanodes, and the masters from which they get the keys";
 
 /// Asks the masters for a session.
 struct SessionKeys {
@@ -35,6 +39,25 @@ impl KeySource for SessionKeys {
     fn is_outdated(&self, upload_tag: &str) -> bool {
         self.meta.upgrade().is_some_and(|meta| !meta.has_upload_tag(upload_tag))
     }
+
+    fn urls(&self) -> Option<Arc<dyn UrlSource>> {
+        Some(Arc::new(SessionUrls(self.meta.clone())))
+    }
+}
+
+/// Has the metanodes sign for a session.
+struct SessionUrls(Weak<MetaClient>);
+
+#[async_trait]
+impl UrlSource for SessionUrls {
+    async fn url(&self, asked: SignRequest) -> Result<String, StoreError> {
+        let meta = self.0.upgrade().ok_or_else(|| StoreError::Denied("the mount has ended".into()))?;
+        meta.sign(asked).await.map_err(|error| match error {
+            FsError::Unavailable => StoreError::AwaitsKeys(NO_SIGNER.into()),
+            FsError::Stale => StoreError::SessionEnded,
+            error => StoreError::Denied(error.text().into()),
+        })
+    }
 }
 
 /// Opens the store that the session was granted.
@@ -48,8 +71,10 @@ pub(crate) fn open_store(meta: &Arc<MetaClient>, clock: &Arc<dyn Clock>) -> Resu
 /// The sources of the session's imported files.
 pub(crate) fn sources(meta: &Arc<MetaClient>) -> Arc<Sources> {
     let (volume, meta) = (meta.grant().volume.id, Arc::downgrade(meta));
-    Sources::new(move |name| {
+    let urls = Arc::new(SessionUrls(meta.clone()));
+    let ask = move |name| {
         let meta = meta.upgrade().ok_or_else(|| NoKeys { unknown: false, text: "the mount has ended".into() });
         async move { access_in(meta?.master(MasterCall::SourceAccess(volume, name)).await) }
-    })
+    };
+    Sources::with_urls(ask, Some(urls))
 }

@@ -320,6 +320,12 @@ impl Stores {
         }
     }
 
+    /// Whether signed URLs confine the mounts of a store.
+    pub(crate) async fn check_signing(&self, store: &StoreRecord, nonce: u64) -> Result<(), StoreError> {
+        let own = self.bucket_credentials(store).await.map_err(|r| StoreError::AwaitsKeys(r.message))?;
+        Box::pin(object::check_signed_urls(store, &own, self.clock.clone(), nonce)).await
+    }
+
     async fn probe_now(&self, store: &StoreRecord, cluster: ClusterId, nonce: u64) -> Vec<ProbeCheck> {
         let failed = crate::stores::probes::failed;
         let credentials = match self.bucket_credentials(store).await {

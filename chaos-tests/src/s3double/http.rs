@@ -93,6 +93,7 @@ async fn handle(
         return respond(req, 503, "SlowDown").await;
     }
     let signature = req.headers().get(http::header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+    let signature = signature.map(String::from).or(req.uri().query().map(|query| query.replace("%2F", "/")));
     if let Some(Dialect::Region(own)) = state.dialect()
         && !signature.is_some_and(|signature| signature.contains(&format!("/{own}/")))
     {

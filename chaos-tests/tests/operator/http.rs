@@ -57,6 +57,8 @@ fn unknown_routes_give_404_and_known_ones_take_effect() -> Result<()> {
     let endpoint = stack.s3.endpoint.replace("127.0.0.1", "localhost");
     let moved = ask(&format!(r#"POST /v1/stores/main/address {{"endpoint": "{endpoint}"}}"#), 200)?;
     ensure!(moved["endpoint"] == endpoint && ask("DELETE /v1/stores/main/keys", 200)?["name"] == "main");
-    ensure!(ask("POST /v1/stores/main/keys {}", 400)?.to_string().contains("no keys for single volumes"));
+    ensure!(ask("POST /v1/stores/main/keys {}", 200)?.to_string().contains("signed URLs"));
+    let role = r#"POST /v1/stores/main/keys {"role": "arn:aws:iam::1:role/mounts"}"#;
+    ensure!(ask(role, 400)?.to_string().contains("no keys for single volumes"));
     Ok(())
 }

@@ -43,7 +43,7 @@ fn a_store_whose_sts_fails_is_not_added() -> Result<()> {
         fails_with(&stack, &format!("store show {name}"), "no store is named")?;
     }
     s3.faults(|f| f.sts_status = Some(StatusCode::NOT_IMPLEMENTED));
-    prints(&stack, &format!("store add none {url}/none"), WHOLE)?;
+    prints(&stack, &format!("store add none {url}/none"), "each mount gets signed URLs")?;
     s3.faults(|f| f.sts_status = None);
     prints(&stack, &format!("store add one {url}/one"), CONFINED)?;
     prints(&stack, &format!("store add two {url}/two --role arn:aws:iam::1:role/mounts"), CONFINED)

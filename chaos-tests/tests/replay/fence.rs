@@ -55,6 +55,7 @@ impl Rig {
             gate = Some(started);
             Ok(front)
         })?;
+        stack.fusefs(&["store", "keys", "main", "--whole"])?; // or the old client would get no URL, fence or not
         stack.fusefs(&["volume", "create", "work"])?;
         let credential = ClusterToken::new(&std::fs::read(stack.dir.token_file())?).context("token")?.credential();
         let settings = ClientSettings {

@@ -53,7 +53,11 @@ pub fn a_rolling_upgrade_and_its_rollback_fail_no_call() -> Result<()> {
     let newest = (MASTER_LEVEL.into(), FEATURE_LEVEL.into());
     eventually(SOON, || Ok(load.levels()? == newest)).with_context(|| format!("levels {:?}", load.levels()))?;
     load.progresses()?;
-    load.finish()
+    let has_urls = |stack: &Stack| anyhow::Ok(stack.fusefs(&["volume", "show", VOLUME])?.contains("signed URLs"));
+    ensure!(!has_urls(&load.world.stack)?, "the store has switched under a mount of the last release");
+    let mut world = load.finish()?;
+    world.mount.stop()?; // it was mounted again with the last release
+    eventually(SOON, || has_urls(&world.stack)).context("the store does not switch to signed URLs")
 }
 
 /// The last release has held the partitions at level 1, so the first upgraded leader finds followers below the floor.
@@ -81,7 +85,7 @@ pub fn a_rolling_upgrade_of_partitions_whose_levels_lag_fails_no_call() -> Resul
     load.world.stack.fusefs(&["snapshot", "create", VOLUME, "upgraded", "--now"])?;
     load.switch_mount(&old)?;
     load.roll(|stack| &mut stack.servers.metanodes, &old)?;
-    load.finish()
+    load.finish().map(drop)
 }
 
 /// Checkpoints and images that hold only changes are encoded apart from whole ones, so both kinds are written.
@@ -218,7 +222,7 @@ impl Load {
         Ok((lowest(dir.master_addrs(), "fusefs_master_level")?, lowest(dir.metanode_addrs(), "fusefs_replica_level")?))
     }
 
-    fn finish(mut self) -> Result<()> {
+    fn finish(mut self) -> Result<World> {
         let mut increments = 0;
         for locker in self.lockers {
             let (report, made) = locker.end(SOON)?;
@@ -236,7 +240,8 @@ impl Load {
         self.world.compare(&second_plan, &self.world.mount.point.join("work1")).context("the older mount's files")?;
         self.world.stack.fusefs(&["fsck", VOLUME, "--read-data"])?;
         // The masters compare the digests of replicas, and `status` fails if they differ.
-        eventually(SOON, || self.world.stack.fusefs(&["status"]).map(|_| true))
+        eventually(SOON, || self.world.stack.fusefs(&["status"]).map(|_| true))?;
+        Ok(self.world)
     }
 }
 

@@ -31,7 +31,7 @@ use fusefs_fuse_client::root;
 use fusefs_local_cluster::{ClusterDir, InprocCluster, ProcessCluster, Shape, Tuning};
 use fusefs_types::{
     RootDir,
-    cluster::{MasterCall, StoreRecord, VolumeRecord, VolumeSpec},
+    cluster::{MasterCall, MountKeys, StoreRecord, VolumeRecord, VolumeSpec},
     limits,
 };
 use nix::unistd::{getegid, geteuid};
@@ -313,7 +313,8 @@ fn store(a: &DevArgs, dir: &ClusterDir) -> Result<StoreRecord> {
         }
     };
     let name = if a.s3.is_some() { "s3" } else { "local" };
-    a.sse.apply(StoreRecord { name: name.into(), region: a.s3_region.clone(), ..record })
+    let record = a.sse.apply(StoreRecord { name: name.into(), region: a.s3_region.clone(), ..record })?;
+    Ok(record.asking_for_keys(Some(&MountKeys::Whole))) // its mount has the cluster token, which opens everything
 }
 
 /// Whether a mount with a supervisor lies there. It may be waiting for its cluster, and so would a look at it.

@@ -71,7 +71,8 @@ async fn add(cluster: &ClusterClient, a: NewSourceArgs) -> Result<()> {
     if let Some(before) = before.filter(|before| before.record.place.endpoint != added.place.endpoint) {
         warnings::of_move(cluster, &before).await;
     }
-    if added.sts.is_none() && !added.is_anonymous {
+    let is_signed = super::store::list(cluster).await?.iter().any(|store| store.signs_urls());
+    if added.sts.is_none() && !added.is_anonymous && !is_signed {
         eprintln!("mounts of volumes that import from it get these credentials; they should be read-only");
     }
     if output.json {

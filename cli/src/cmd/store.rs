@@ -37,7 +37,7 @@ pub async fn run(command: StoreCommand) -> Result<()> {
                 return json(&show::store(&store));
             }
             print_keys(&store);
-            println!("mounts that are there now keep their keys until they are mounted again");
+            println!("keys that mounts have had stay valid until they expire, or you rotate the store's keys");
         }
         StoreCommand::SetAddress { name, url, virtual_hosted, cluster, output } => {
             let record = StoreRecord { name, path_style: !virtual_hosted, ..parse_new_url(&url)? };
@@ -138,6 +138,8 @@ async fn set_address(cluster: &ClusterClient, record: StoreRecord) -> Result<Sto
 fn print_keys(store: &StoreRecord) {
     if store.has_volume_keys() {
         println!("each mount gets keys that open only the objects of its volume");
+    } else if store.signs_urls() {
+        println!("each mount gets signed URLs that open only the objects of its volume");
     } else if store.kind == StoreKind::S3 {
         println!(
             "each mount gets the keys of the whole store; for keys of its volume: fusefs store keys {}",

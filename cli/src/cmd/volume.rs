@@ -384,6 +384,10 @@ fn keys_of_mounts(store: &StoreRecord, volume: &VolumeRecord) -> Option<&'static
     let keys = match (store.has_volume_keys(), volume.has_own_prefix()) {
         (true, true) => "each mount gets keys that open only the objects of this volume",
         (true, false) => "each mount gets keys that also open what other volumes of earlier versions have there",
+        (false, true) if store.signs_urls() => "each mount gets signed URLs that open only the objects of this volume",
+        (false, false) if store.signs_urls() => {
+            "signed URLs also open what other volumes of earlier versions have there"
+        }
         (false, _) => "each mount gets the keys of the whole store, also for what other volumes have there",
     };
     Some(keys).filter(|_| store.kind == StoreKind::S3)

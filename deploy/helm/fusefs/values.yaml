@@ -172,7 +172,7 @@ metanodes:
 #   # Role of AWS whose keys mounts get, narrowed to their volume, and another service than AWS that makes such keys.
 #   role: ""
 #   sts: ""
-#   # true = mounts get the keys of the whole store, and its STS is not tried.
+#   # true = mounts get the keys of the whole store, instead of an STS's keys or signed URLs.
 #   whole: false
 #   # A Secret of the release's namespace with the keys below. Without credentials: the masters' standard AWS chain.
 #   existingSecret: s3-main

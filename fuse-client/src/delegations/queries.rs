@@ -50,6 +50,7 @@ fn in_shadow(read: &Read) -> Option<Read> {
         | Read::ListTrash { .. }
         | Read::Leased { .. }
         | Read::LeaseEntries { .. }
+        | Read::Sign { .. }
         | Read::StatFs
         | Read::Quotas { .. }
         | Read::Owners { .. } => None,

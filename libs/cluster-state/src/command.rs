@@ -288,6 +288,8 @@ pub enum ClusterCommand {
     OpenSessionWith((OpenSession, u64)),
     /// See there.
     ChangeMarkers(crate::markers::MarkerChanges),
+    /// Whether the mounts of a store without an STS get signed URLs, or else its keys.
+    SetSigning((StoreId, bool)),
 }
 
 pack_struct!(RemoveStore { store, force });
@@ -356,6 +358,7 @@ pack_enum!(ClusterCommand {
     126 => Source(sources::SourceCommand),
     127 => OpenSessionWith((OpenSession, u64)),
     137 => ChangeMarkers(crate::markers::MarkerChanges),
+    138 => SetSigning((StoreId, bool)),
 });
 
 impl ClusterCommand {
@@ -385,6 +388,7 @@ impl ClusterCommand {
         match self {
             ClusterCommand::OpenSessionWith(_) => level::TOKEN_USES,
             ClusterCommand::ChangeMarkers(_) => level::VOLUME_MARKERS,
+            ClusterCommand::SetSigning(_) => level::SIGNED_URLS,
             ClusterCommand::SetEvictAfter(_)
             | ClusterCommand::ExpireSession(_)
             | ClusterCommand::Source(_)

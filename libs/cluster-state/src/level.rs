@@ -16,3 +16,5 @@ pub const TOKEN_USES: u32 = 16;
 pub const DEFAULT_EVICTION: u32 = 16;
 /// From this one on the masters write a marker beside each volume's objects, which uploads require.
 pub const VOLUME_MARKERS: u32 = 16;
+/// From this one on the mounts of a store may get signed URLs in the place of its keys.
+pub const SIGNED_URLS: u32 = 16;

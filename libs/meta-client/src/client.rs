@@ -229,6 +229,7 @@ impl MetaClient {
             store: Mutex::new(grant.store.clone()),
             upload_tag: Mutex::new(grant.store.upload_tag()),
             secrets: watch::Sender::new(()),
+            signer: Mutex::default(),
             grant,
         });
         inner.put_map(inner.grant.map.clone());

@@ -24,6 +24,7 @@ mod routes;
 mod sender;
 mod session;
 mod settings;
+mod signing;
 mod state;
 #[cfg(feature = "test-hooks")]
 mod strict;

@@ -57,6 +57,8 @@ pub(crate) struct SessionState {
     pub store: Mutex<StoreRecord>,
     /// Its tag as the masters said last. It is newer than the record until that is fetched.
     pub upload_tag: Mutex<String>,
+    /// The metanode that is asked first to sign a request.
+    pub signer: Mutex<Option<Arc<str>>>,
     /// Tells when the session's secret, or the store's keys or address have changed.
     pub secrets: watch::Sender<()>,
     /// The volume's space as last reported.

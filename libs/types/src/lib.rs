@@ -31,6 +31,7 @@ pub mod problems;
 pub mod publish;
 pub mod quota;
 pub mod root;
+pub mod signing;
 pub mod space;
 pub mod stream;
 pub mod trash;

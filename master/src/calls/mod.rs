@@ -20,6 +20,7 @@ pub(crate) mod replicas;
 mod restore;
 mod restore_plan;
 mod sessions;
+pub(crate) mod signing;
 mod sources;
 mod store_address;
 mod store_faults;

@@ -1,5 +1,6 @@
 //! Sessions: open, renew, attach, close, revoke. Renewals are leader memory; everything else is committed.
 
+use super::signing::{has_cluster_token, withhold};
 use crate::{
     core::{Ask, ENDED, Halt, HaltResult, Leading, MasterCaller, halt},
     memory::{Memory, opening::ProposedSession},
@@ -55,7 +56,7 @@ impl Leading<'_> {
         // A mount that gets no keys never learns of its session, and could not close it.
         let part = |s: &ClusterState| s.live_volume(&r.volume).and_then(|v| s.store_of(v.id, v.store));
         if let Some(part) = self.view(part).filter(|_| !resume) {
-            self.stores.mount_credentials(&part, self.view(|s| sts_of(s, &part)), r.read_only).await?;
+            self.mount_keys(envelope, &part, r.read_only, access_token == 0 && r.token.attach == 0).await?;
         }
         // The top bit of a session id marks objects that metanodes write.
         let session = if resume { r.session } else { SessionId((self.rng.next_u128() >> 1).max(1)) };
@@ -89,8 +90,8 @@ impl Leading<'_> {
                 if only.is_some_and(|only| volume.is_some_and(|v| v != only)) {
                     return halt(FsError::Fenced, WITHDRAWN); // another volume got the name in this moment
                 }
-                self.memory.lock().builds.sessions.insert(session, envelope.build);
-                self.grant(session, token).await
+                self.memory.lock().builds.note_session(session, envelope);
+                self.grant(envelope, session, token).await
             }
             _ => halt(FsError::Io, "the masters' log answered something else than was asked"),
         }
@@ -160,7 +161,7 @@ impl Leading<'_> {
         memory.clients.heard(session, faults, now, self.settings.lease_ms);
     }
 
-    async fn grant(&self, session: SessionId, token: Token) -> HaltResult<MasterReply> {
+    async fn grant(&self, envelope: &Envelope, session: SessionId, token: Token) -> HaltResult<MasterReply> {
         self.heard(session, &[]);
         let found = self.view(|s| {
             let volume = s.session(session).and_then(|x| s.volume(x.volume))?;
@@ -169,7 +170,7 @@ impl Leading<'_> {
         let Some((volume, store, cluster)) = found else {
             return halt(FsError::NotFound, "the volume was deleted meanwhile");
         };
-        let credentials = self.client_keys(session, &store).await?;
+        let credentials = self.client_keys(envelope, session, &store).await?;
         let Some(map) = self.map(volume.id) else {
             return halt(FsError::NotFound, "the volume was deleted meanwhile");
         };
@@ -190,9 +191,29 @@ impl Leading<'_> {
     }
 
     /// Keys of a store for the client of a session, whose volume has this part of it.
-    pub(super) async fn client_keys(&self, session: SessionId, part: &StoreRecord) -> HaltResult<StoreCredentials> {
-        let (sts, reads) = self.view(|s| (sts_of(s, part), limits(s, session).read_only));
-        Ok(self.stores.mount_credentials(part, sts, reads).await?)
+    pub(super) async fn client_keys(
+        &self,
+        client: &Envelope,
+        session: SessionId,
+        part: &StoreRecord,
+    ) -> HaltResult<StoreCredentials> {
+        let (reads, is_trusted) = self.view(|s| (limits(s, session).read_only, has_cluster_token(s, session)));
+        self.mount_keys(client, part, reads, is_trusted).await
+    }
+
+    async fn mount_keys(
+        &self,
+        client: &Envelope,
+        part: &StoreRecord,
+        reads: bool,
+        is_trusted: bool,
+    ) -> HaltResult<StoreCredentials> {
+        // From one state, since the store may be changing from one method to the other.
+        let is_signed = |s: &ClusterState| s.store_by_name(&part.name).is_some_and(StoreRecord::signs_urls);
+        let (sts, is_signed) = self.view(|s| (sts_of(s, part), is_signed(s)));
+        let is_signed = is_signed && sts.is_none();
+        let keys = self.stores.mount_credentials(part, sts, reads).await?;
+        if is_signed { withhold(keys, client, is_trusted) } else { Ok(keys) }
     }
 
     /// The newest cluster token that all living metanodes know. Secrets for clients are made with it: a metanode that
@@ -239,7 +260,7 @@ impl Leading<'_> {
             return halt(FsError::Unavailable, "this mount reaches no metanode, and others wait for it");
         }
         self.heard(session, faults);
-        self.memory.lock().builds.sessions.insert(session, envelope.build);
+        self.memory.lock().builds.note_session(session, envelope);
         let map_generation = volume.as_ref().map_or(0, |v| v.generation);
         let secret = volume.as_ref().map_or_else(Bytes::new, |v| self.session_secret(session, v.id));
         let stays = same_bytes(&secret, &envelope.credential) || self.waits_for_tokens();

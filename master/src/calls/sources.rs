@@ -1,5 +1,6 @@
 //! Sources of imported files (`docs/design/import.md`).
 
+use super::signing::{has_cluster_token, withhold};
 use crate::core::{HaltResult, Leading, halt, key_survey::KeySurvey, refuse};
 use fusefs_cluster_state::{ClusterCommand, ClusterState, command::sources::SourceCommand, store_place, valid};
 use fusefs_data_path::{
@@ -143,10 +144,19 @@ impl Leading<'_> {
         name: &str,
     ) -> HaltResult<MasterReply> {
         self.barrier().await?;
-        self.living_client(envelope)?;
-        match self.view(|s| s.branch_of(volume)?.0.sources.get(name).cloned()) {
-            Some(source) => self.access_to(source).await,
-            None => halt(FsError::NotFound, format!("the volume has no source named {}", valid::clip(name))),
+        let client = self.living_client(envelope)?;
+        let Some(source) = self.view(|s| s.branch_of(volume)?.0.sources.get(name).cloned()) else {
+            return halt(FsError::NotFound, format!("the volume has no source named {}", valid::clip(name)));
+        };
+        // Its keys may be those of any store.
+        let is_signed =
+            source.sts.is_none() && !source.is_anonymous && self.view(|s| s.stores().any(StoreRecord::signs_urls));
+        match (self.access_to(source).await?, client) {
+            (MasterReply::StoreAccess(place, keys), Some(session)) if is_signed => {
+                let keys = withhold(keys, envelope, self.view(|s| has_cluster_token(s, session)))?;
+                Ok(MasterReply::StoreAccess(place, keys))
+            }
+            (reply, _) => Ok(reply),
         }
     }
 }

@@ -6,13 +6,17 @@ use crate::{
     stores::{marker, sts_check, unusable},
 };
 use fusefs_cluster_state::{
-    ClusterCommand, ClusterOutcome, ClusterState, Reject, command::RemoveStore, record::Session, store_place, valid,
+    ClusterCommand, ClusterOutcome, ClusterState, Reject, command::RemoveStore, level, record::Session, store_place,
+    valid,
 };
 use fusefs_data_path::object::{check_part_keys, probe::check_address};
 use fusefs_types::{
     FsError, SessionId, StoreId, VolumeId,
     auth::Principal,
-    cluster::{MasterReply, MountKeys, StoreKind, StoreRecord, StoreSse, StoreSts, VOLUME_KEYS_CHECK, VolumeState},
+    cluster::{
+        MasterReply, MountKeys, StoreKind, StoreRecord, StoreSse, StoreSts, VOLUME_KEYS_CHECK, VolumeState,
+        with_signing,
+    },
     ops::Envelope,
 };
 
@@ -21,7 +25,8 @@ impl Leading<'_> {
     pub(super) async fn add_store(&self, store: &StoreRecord, is_restored: bool) -> HaltResult<MasterReply> {
         valid::store(store)?;
         let (sse, keys) = (store.asked_sse().ok().flatten(), store.asked_keys());
-        let mut store = StoreRecord { id: StoreId(0), probe: store.settings_in(&[]), ..store.clone() };
+        let mut store =
+            StoreRecord { id: StoreId(0), probe: with_signing(store.settings_in(&[]), None), ..store.clone() };
         let _one = self.adding.lock().await;
         self.barrier().await?;
         // The masters may have corrected the region when the same call came before.
@@ -107,22 +112,29 @@ impl Leading<'_> {
         halt(FsError::Invalid, format!("at {place}, file data and keys would travel in plain text. {remedy}"))
     }
 
-    /// Commits the STS of a new store before the store itself, which is then never without it. Mounts get the keys of
-    /// the whole store only on request, or if it has definitely no STS of its own, as MinIO has one.
+    /// Commits the STS of a new store before the store itself, which is then never without it. If it has
+    /// definitely no STS of its own, as MinIO has one, its mounts get signed URLs. They get its keys only on request.
     ///
     /// A restore goes on with an STS that fails. Its mounts wait, and `status` reports the failed check.
     async fn settle_sts(&self, store: &mut StoreRecord, asked: Option<MountKeys>, is_restored: bool) -> HaltResult<()> {
         let (sts, is_asked) = match asked {
             Some(MountKeys::Sts(sts)) => (sts, true),
-            None if store.kind == StoreKind::S3 && !store.is_aws() => (StoreSts::default(), false), // AWS needs a role
-            Some(MountKeys::Whole) | None => return Ok(()),
+            _ if store.kind != StoreKind::S3 => return Ok(()),
+            None if store.is_aws() => return self.settle_signing(store, is_restored).await, // its STS needs a role
+            None => (StoreSts::default(), false),
+            Some(MountKeys::Whole) => {
+                self.raise_if_new().await;
+                let is_known = self.view(ClusterState::level) >= level::SIGNED_URLS;
+                store.probe = with_signing(store.probe.clone(), is_known.then_some(false));
+                return Ok(());
+            }
         };
         let own = self.stores.credentials(store).await?;
         let (name, tried) = (&store.name, check_part_keys(store, &own, &sts, self.rng.next_u64()).await);
         match &tried {
             Err(why) if !is_asked && !why.is_transient() => {
-                tracing::info!(store = name, %why, "mounts get the keys of the whole store");
-                return Ok(());
+                tracing::info!(store = name, %why, "the store has no STS");
+                return self.settle_signing(store, is_restored).await;
             }
             Err(why) if !is_restored => {
                 let remedy = if is_asked { "" } else { ". Try again; with --whole, each mount gets the store's keys" };
@@ -136,12 +148,28 @@ impl Leading<'_> {
         Ok(())
     }
 
+    /// Gives the mounts of a new store signed URLs. If they would not confine a mount, only a restore goes on.
+    async fn settle_signing(&self, store: &mut StoreRecord, is_restored: bool) -> HaltResult<()> {
+        match self.try_signing(store).await {
+            Some(Ok(())) => store.probe = with_signing(store.probe.clone(), Some(true)),
+            Some(Err(why)) if !is_restored => {
+                let name = &store.name;
+                let remedy = "Give --role for an STS; with --whole, each mount gets the store's keys";
+                let text =
+                    format!("store {name} is not added, as signed URLs cannot confine its mounts: {why}. {remedy}");
+                return halt(FsError::Invalid, text);
+            }
+            Some(Err(_)) | None => {}
+        }
+        Ok(())
+    }
+
     /// Says where mounts of a store get keys that open only their volume; None = they get the store's own. An STS that
-    /// gives none now is refused.
+    /// gives none now is refused, unless it is the default and signed URLs work.
     pub(super) async fn set_store_sts(&self, name: &str, sts: Option<&StoreSts>) -> HaltResult<MasterReply> {
         self.barrier().await?;
         let store = self.view(|s| named(s, name))?;
-        let mut probe = store.probe.clone();
+        let (mut probe, mut is_signed) = (store.probe.clone(), false);
         probe.retain(|check| check.name != VOLUME_KEYS_CHECK);
         if let Some(sts) = sts {
             check_sts_applies(&store, sts)?;
@@ -150,13 +178,26 @@ impl Leading<'_> {
                 self.check_https(&sts.endpoint)?;
             }
             let check = self.stores.check_sts(&store, sts, self.rng.next_u64()).await;
-            if !check.ok {
-                let why = check.detail;
-                return halt(FsError::Invalid, format!("store {name} gives no keys for single volumes: {why}"));
+            if check.ok {
+                probe.push(check);
+            } else {
+                let tried = if *sts == StoreSts::default() { self.try_signing(&store).await } else { None };
+                is_signed = tried == Some(Ok(()));
+                if !is_signed {
+                    let urls = tried.and_then(Result::err).map(|why| format!(". Nor do signed URLs work: {why}"));
+                    let why = check.detail + &urls.unwrap_or_default();
+                    return halt(FsError::Invalid, format!("store {name} gives no keys for single volumes: {why}"));
+                }
             }
-            probe.push(check);
         }
-        self.commit(ClusterCommand::SetSts((store.id, sts.cloned()))).await?;
+        // In this order, so that no mount gets the store's keys in between.
+        if is_signed {
+            self.commit(ClusterCommand::SetSigning((store.id, true))).await?;
+        }
+        self.commit(ClusterCommand::SetSts((store.id, sts.filter(|_| !is_signed).cloned()))).await?;
+        if !is_signed && store.kind == StoreKind::S3 {
+            self.stop_signing(store.id).await?;
+        }
         self.commit(ClusterCommand::SetProbe((store.id, probe))).await?;
         self.store_reply(store.id)
     }
@@ -310,7 +351,7 @@ impl Leading<'_> {
             self.view(|s| s.store_of(volume, s.volume(volume).filter(|v| v.state != VolumeState::Deleting)?.store));
         let Some(store) = store else { return halt(FsError::NotFound, format!("no volume number {volume}")) };
         let credentials = match client {
-            Some(session) => self.client_keys(session, &store).await?,
+            Some(session) => self.client_keys(envelope, session, &store).await?,
             None => self.stores.credentials(&store).await?, // metanodes serve all volumes
         };
         Ok(MasterReply::StoreAccess(store.without_keyring(), credentials))

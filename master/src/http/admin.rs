@@ -117,7 +117,7 @@ async fn rekey(
     one_store(&core, &headers, &wait, MasterCall::RekeyStore(name, new.key)).await
 }
 
-/// Gives its mounts per-volume credentials from an STS, by default the store's own.
+/// Gives its mounts per-volume credentials from an STS, by default the store's own, or else signed URLs.
 async fn set_keys(
     State(core): State<Arc<Core>>,
     headers: HeaderMap,

@@ -19,10 +19,20 @@ const MOUNTS_MAX: usize = 32;
 #[derive(Debug, Default)]
 pub(crate) struct Builds {
     pub nodes: BTreeMap<NodeId, Build>,
-    pub sessions: BTreeMap<SessionId, Build>,
+    /// With the client's feature level.
+    sessions: BTreeMap<SessionId, (Build, u32)>,
 }
 
 impl Builds {
+    pub fn note_session(&mut self, session: SessionId, client: &Envelope) {
+        self.sessions.insert(session, (client.build, client.feature_level));
+    }
+
+    /// Whether the client of each session is known to have this feature level.
+    pub fn have_all_clients(&self, s: &ClusterState, level: u32) -> bool {
+        s.sessions().all(|x| x.ending.is_some() || self.sessions.get(&x.id).is_some_and(|(_, has)| *has >= level))
+    }
+
     pub fn prune(&mut self, s: &ClusterState) {
         self.nodes.retain(|id, _| s.node(*id).is_some());
         self.sessions.retain(|id, _| s.session(*id).is_some());
@@ -35,7 +45,7 @@ impl Builds {
             Some(NodeFault { who: format!("metanode {}", node.addr), fault })
         });
         let mut mounts = s.sessions().filter(|session| session.ending.is_none()).filter_map(|session| {
-            let fault = notice_if_other(*self.sessions.get(&session.id)?)?;
+            let fault = notice_if_other(self.sessions.get(&session.id)?.0)?;
             Some(NodeFault { who: format!("client {}", one_line(&session.client)), fault })
         });
         let mut all: Vec<NodeFault> = nodes.chain(mounts.by_ref().take(MOUNTS_MAX)).collect();

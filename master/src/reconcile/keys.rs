@@ -1,7 +1,7 @@
 //! Reports a store that refuses the keys of any master, also while nothing else uses it, and keeps its keyring.
-//! Reports a source whose credential any master lacks.
+//! Reports a source whose credential any master lacks, and stops handing out keys where signed URLs work.
 
-use super::{catalog::taken_over, context::JobContext};
+use super::{catalog::taken_over, context::JobContext, signing::SigningSwitch};
 use crate::{core::key_survey::KeySurvey, stores::marker};
 use async_trait::async_trait;
 use fusefs_cluster_state::{ClusterCommand, ClusterState};
@@ -46,11 +46,12 @@ pub(super) struct StoreKeysJob<'a> {
     stores: BTreeMap<StoreId, WatchedStore>,
     /// When all masters last had the credential of a source.
     sources: BTreeMap<String, Instant>,
+    signing: SigningSwitch,
 }
 
 impl<'a> StoreKeysJob<'a> {
     pub(super) fn new(cx: JobContext<'a>) -> Self {
-        Self { cx, stores: BTreeMap::new(), sources: BTreeMap::new() }
+        Self { cx, stores: BTreeMap::new(), sources: BTreeMap::new(), signing: SigningSwitch::default() }
     }
 
     async fn check_sources(&mut self, attempts: &Attempts) {
@@ -91,6 +92,7 @@ impl BackgroundJob for StoreKeysJob<'_> {
         }
         join_all(checks).await;
         self.check_sources(attempts).await;
+        self.signing.step(cx).await;
         Ok(())
     }
 }

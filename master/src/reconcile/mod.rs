@@ -30,6 +30,7 @@ mod recover;
 mod remove;
 mod seed;
 mod sessions;
+mod signing;
 mod stalls;
 mod sweep;
 mod trash;

@@ -1,6 +1,7 @@
 //! The core of a metanode: replicas, maps, stores, and the way from a key to the replica that owns it, here or
 //! elsewhere. Knows no gRPC, so that the simulation drives it.
 
+mod buckets;
 mod fences;
 pub(crate) mod packing;
 mod partitions;
@@ -110,6 +111,7 @@ pub struct Metanode {
     pub(crate) staging: Staging,
     pub(crate) advice: Advice,
     pub(crate) stores: stores::VolumeStores,
+    pub(crate) buckets: buckets::Buckets,
     pub(crate) takeovers: takeovers::Takeovers,
     pub(crate) packing: packing::NodePacking,
     /// Images that are being uploaded or loaded.
@@ -198,6 +200,7 @@ impl Metanode {
                 room: Room::default(),
                 advice: Advice::default(),
                 stores: stores::VolumeStores::new(components.store),
+                buckets: Default::default(),
                 takeovers: Default::default(),
                 packing: packing::NodePacking::default(),
                 images: Default::default(),

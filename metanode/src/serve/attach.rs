@@ -16,7 +16,7 @@ use tokio::time::timeout;
 /// At most so many partitions of a node attach a new session ahead of need: each costs it and the masters a commit.
 const ATTACH_AHEAD_MAX: usize = 16;
 /// How long the first query of a session that is not known here waits for the masters to confirm the session.
-const MASTERS_PATIENCE: Duration = Duration::from_millis(500);
+pub(super) const MASTERS_PATIENCE: Duration = Duration::from_millis(500);
 
 impl Metanode {
     /// Makes the partition accept a session: the masters record it first (PROTOCOL 11). One attach at a time per
@@ -67,7 +67,7 @@ impl Metanode {
         }
     }
 
-    async fn ask_attach(&self, replica: &Replica, session: SessionId, token: Token) -> FsResult<Token> {
+    pub(super) async fn ask_attach(&self, replica: &Replica, session: SessionId, token: Token) -> FsResult<Token> {
         match self.master(MasterCall::AttachSession(session, replica.id, token)).await {
             Ok(MasterReply::Attached(token)) => Ok(token),
             Ok(_) => Err(FsError::Io),

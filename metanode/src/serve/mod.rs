@@ -15,6 +15,7 @@ mod read_lease;
 mod recall;
 mod reply;
 pub(crate) mod rpc;
+mod sign;
 mod spill;
 pub(crate) mod stream;
 mod supersede;

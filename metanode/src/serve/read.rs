@@ -31,10 +31,10 @@ impl Metanode {
         partition: PartitionId,
         read: Read,
     ) -> Result<ReadReply, Refusal> {
-        let session = match self.admit(&envelope)? {
-            Principal::Session(session, _) => session,
-            Principal::Cluster => envelope.session,
-        };
+        let session = self.reader(&envelope)?;
+        if let Read::Sign { asked } = &read {
+            return Ok(Box::pin(self.sign(&envelope, session, asked)).await?);
+        }
         let replica = self.asked(&envelope, partition, &read)?;
         replica.lead()?;
         if let Read::Leased { read, request, .. } = read {
@@ -92,6 +92,14 @@ impl Metanode {
             }
         }
         Ok(reply)
+    }
+
+    /// The session for which an admitted request reads.
+    fn reader(&self, envelope: &Envelope) -> FsResult<SessionId> {
+        Ok(match self.admit(envelope)? {
+            Principal::Session(session, _) => session,
+            Principal::Cluster => envelope.session,
+        })
     }
 
     fn asked(&self, envelope: &Envelope, partition: PartitionId, read: &Read) -> Result<Arc<Replica>, Refusal> {

@@ -82,6 +82,7 @@ impl StoreWatcher {
         drop(replicas);
         let before = std::mem::replace(&mut self.writes, leading.clone());
         self.volumes.retain(|volume, _| here.contains(volume));
+        node.buckets.keep(&here);
         self.refused.retain(|_, at| at.elapsed() < CHECK_EVERY);
         self.stores.retain(|name, _| {
             let is_used = self.volumes.values().any(|used| used == name);
@@ -118,10 +119,13 @@ impl StoreWatcher {
         if known.is_some_and(|store| store.fetched.elapsed() < RENEW_EVERY) || self.refused.contains_key(&volume) {
             return;
         }
-        let Ok((part, credentials)) = JobStore::new(&self.node, volume).access().await else {
+        let asked = Instant::now();
+        let Ok(access) = JobStore::new(&self.node, volume).access().await else {
             self.refused.insert(volume, Instant::now()); // the jobs that need the store report why
             return;
         };
+        self.node.note_store(volume, &access, asked);
+        let (part, credentials) = access;
         let (record, fetched) = (part.whole(part.part().unwrap_or(volume)), Instant::now());
         let successor = self.stores.get(&record.name).and_then(|store| store.successor);
         self.volumes.insert(volume, record.name.clone());

@@ -21,6 +21,7 @@ pub mod quota;
 pub mod raft;
 mod read_lease;
 mod reads;
+mod signing;
 pub mod stream;
 pub mod trash;
 pub mod txn;

@@ -3,7 +3,7 @@
 use super::{
     common::{self, list},
     data::{self, attr, from_attr, from_name, need_attr},
-    external, lock, quota, trash,
+    external, lock, quota, signing, trash,
 };
 use crate::metanode::v1 as pb;
 use fusefs_types::{
@@ -56,6 +56,7 @@ pub fn read(r: &Read) -> pb::ReadOp {
         Read::StatFs => Op::StatFs(pb::Empty {}),
         Read::Quotas { project } => Op::Quotas(pb::Quotas { project: *project }),
         Read::Owners { owners } => Op::Owners(quota::owners(owners)),
+        Read::Sign { asked } => Op::Sign(signing::sign(asked)),
         Read::Leased { read: plain, .. } => return read(plain), // the lease is a field of the request
     };
     pb::ReadOp { op: Some(op) }
@@ -95,6 +96,7 @@ pub fn from_read(r: Option<pb::ReadOp>) -> FsResult<Read> {
         Op::ListTrash(l) => trash::from_list_trash(l)?,
         Op::Pristine(ino) => Read::Pristine { ino: Ino(ino) },
         Op::Externals(at) => Read::Externals { ino: Ino(at.ino), offset: at.offset },
+        Op::Sign(s) => Read::Sign { asked: Box::new(signing::from_sign(s)?) },
         Op::StatFs(_) => Read::StatFs,
         Op::Quotas(q) => Read::Quotas { project: q.project },
         Op::Owners(o) => Read::Owners { owners: quota::from_owners(o)? },
@@ -171,6 +173,7 @@ pub fn read_reply(r: &ReadReply) -> pb::ReadReply {
         ReadReply::StatFs(u) => R::StatFs(common::usage(u)),
         ReadReply::Quotas(all) => R::Quotas(quota::trees(all)),
         ReadReply::Owners(all) => R::Owners(quota::owner_quotas(all)),
+        ReadReply::SignedUrl(url) => R::SignedUrl(url.clone()),
         ReadReply::Leased(plain, _) => return read_reply(plain), // the lease is a field of the response
     };
     pb::ReadReply { reply: Some(reply) }
@@ -209,6 +212,7 @@ pub fn from_read_reply(r: pb::ReadReply) -> FsResult<ReadReply> {
         R::LockWaits(w) => ReadReply::LockWaits(lock::from_waiting(w)?),
         R::Trash(t) => trash::from_names(t)?,
         R::Externals(all) => external::from_uses(all)?,
+        R::SignedUrl(url) => ReadReply::SignedUrl(url),
         R::StatFs(u) => ReadReply::StatFs(common::from_usage(u)),
         R::Quotas(all) => ReadReply::Quotas(quota::from_trees(all)?),
         R::Owners(all) => ReadReply::Owners(quota::from_owner_quotas(all)?),

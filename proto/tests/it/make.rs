@@ -20,6 +20,7 @@ use fusefs_types::{
     lock::LockTurn,
     ops::*,
     quota::{Amount, FileOwner, OwnerQuota, QuotaStep, TreeQuota},
+    signing::{SignRequest, StoreMethod, StoreRequest},
     stream::{ClientBody, ClientEvent, Recall, ServerBody, ServerEvent},
     trash::{RemovedId, RemovedName},
     tree::{LinkedFile, TreePage, TreeQuery, TreeSum},
@@ -42,8 +43,8 @@ impl Make {
     /// Kinds of both inside of other messages. These stay as they are, or the golden examples of those would change.
     const INNER_WRITES: usize = 16;
     const INNER_WRITE_REPLIES: usize = 13;
-    pub const READS: usize = 20;
-    pub const READ_REPLIES: usize = 19;
+    pub const READS: usize = 21;
+    pub const READ_REPLIES: usize = 20;
     pub const INTERNALS: usize = 31;
     pub const PARTS: usize = 14;
     pub const NODE_CALLS: usize = 21;
@@ -511,9 +512,16 @@ impl Make {
             15 => Read::LockWaits { owners: self.some(4, Make::lock_holder) },
             17 => Read::Pristine { ino },
             18 => Read::Externals { ino, offset: self.u64() },
-            19.. => Read::LeaseEntries { ino, entries: self.some(4, |m| (m.ino(), m.name(), m.ino())) },
+            20.. => Read::Sign { asked: Box::new(self.sign_request()) },
+            19 => Read::LeaseEntries { ino, entries: self.some(4, |m| (m.ino(), m.name(), m.ino())) },
             _ => Read::Owners { owners: self.some(4, Make::file_owner) },
         }
+    }
+    fn sign_request(&mut self) -> SignRequest {
+        let pair = |m: &mut Make| (m.text(), m.text());
+        let (method, key) = (StoreMethod::ALL[self.below(4)], self.text());
+        let request = StoreRequest { method, key, query: self.some(4, pair), headers: self.some(4, pair) };
+        SignRequest { source: self.text(), place: self.text(), was_refused: self.bool(), request }
     }
     fn lock_holder(&mut self) -> LockHolder {
         (self.session(), self.lock_owner())
@@ -604,7 +612,8 @@ impl Make {
             13 => ReadReply::Trash { names: self.some(4, Make::removed_name), next: self.maybe(Make::removed_id) },
             14 => ReadReply::LockWaits(self.some(4, Make::waiting_call)),
             16 | 17 => self.import_reply(variant - 16),
-            18.. => ReadReply::EntryLeases { granted: self.some(4, Make::bool), lease_ms: self.u32() },
+            19.. => ReadReply::SignedUrl(self.text()),
+            18 => ReadReply::EntryLeases { granted: self.some(4, Make::bool), lease_ms: self.u32() },
             _ => ReadReply::Owners(self.some(4, Make::owner_quota)),
         }
     }

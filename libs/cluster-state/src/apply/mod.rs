@@ -27,6 +27,10 @@ impl ClusterState {
         if command.level() > self.level {
             return reject(FsError::UpgradeNeeded, "not all masters know this command yet");
         }
+        self.execute(command)
+    }
+
+    fn execute(&mut self, command: &ClusterCommand) -> Applied {
         match command {
             ClusterCommand::Init(cluster) => self.init(*cluster),
             ClusterCommand::RegisterNode(node) => self.register_node(node),
@@ -36,6 +40,7 @@ impl ClusterState {
             ClusterCommand::ChangeMarkers(c) => self.change_markers(c),
             ClusterCommand::SetProbe((store, probe)) => self.set_probe(*store, probe),
             ClusterCommand::Rekey(store) => self.rekey(store),
+            ClusterCommand::SetSigning((store, is_signed)) => self.set_signing(*store, *is_signed),
             ClusterCommand::SetSse((store, sse)) => self.set_sse(*store, sse),
             ClusterCommand::RemoveStore(c) => self.remove_store(c),
             ClusterCommand::SetDefaultStore(store) => self.set_default_store(*store),

@@ -111,6 +111,14 @@ impl ClusterState {
         Ok(ClusterOutcome::Ok)
     }
 
+    pub(super) fn set_signing(&mut self, store: StoreId, is_signed: bool) -> Applied {
+        let Some(record) = self.stores.get_mut(&store) else {
+            return reject(FsError::NotFound, format!("no store number {store}"));
+        };
+        record.probe = fusefs_types::cluster::with_signing(record.probe.clone(), Some(is_signed));
+        Ok(ClusterOutcome::Ok)
+    }
+
     pub(super) fn rekey(&mut self, new: &StoreRecord) -> Applied {
         let (Some(store), coding) = (self.stores.get_mut(&new.id), new.coding()) else {
             return reject(FsError::NotFound, format!("no store number {}", new.id));

@@ -12,6 +12,7 @@ pub mod hedge;
 mod marked;
 pub mod memory;
 pub mod prefixed;
+mod presigning;
 pub mod probe;
 mod renewed;
 pub mod retry;
@@ -32,6 +33,7 @@ mod s3_query;
 #[cfg(feature = "s3")]
 mod s3_resolver;
 pub(crate) mod sending;
+pub mod signing;
 pub mod source;
 pub mod sources;
 #[cfg(feature = "s3")]
@@ -45,6 +47,7 @@ pub use faulty::{FaultCounters, FaultPlan, Faulty};
 pub use hedge::Hedged;
 pub use memory::MemoryStore;
 pub use prefixed::Prefixed;
+pub use presigning::{check_signed_urls, presigner};
 pub use probe::{claim_marker, open_prefix, probe, probe_record, read_marker, remove_marker, standard_credentials};
 pub use renewed::{KeySource, NoKeys, Renewed, StoreKeys};
 pub use retry::{RetryPolicy, Retrying};
@@ -60,6 +63,7 @@ use fusefs_types::{
     cluster::{StoreCredentials, StoreKind, StoreRecord},
     problems::Problems,
 };
+use signing::UrlSource;
 use std::{ops::Range, path::Path, sync::Arc, time::Duration};
 
 /// Whether a put may replace.
@@ -89,6 +93,9 @@ pub enum StoreError {
     /// Credentials refused, and nothing says now whether there are newer ones ([`KeySource`]).
     #[error("access refused, and newer keys cannot be had now: {0}")]
     AwaitsKeys(String),
+    /// A mount gets no signed URL any more.
+    #[error("the mount's session has ended")]
+    SessionEnded,
     /// Cannot be reached: name, connection, TLS.
     #[error("the store cannot be reached: {0}")]
     Unreachable(String),
@@ -141,7 +148,7 @@ impl StoreError {
             WrongRegion(_) => StoreFault::WrongRegion,
             Unmarked(..) => StoreFault::MarkerMissing,
             Full(..) => StoreFault::Full,
-            NotFound | Exists | Broken(_) | Damaged | Archived | Config(_) => StoreFault::Other,
+            NotFound | Exists | Broken(_) | Damaged | Archived | SessionEnded | Config(_) => StoreFault::Other,
         }
     }
 
@@ -275,10 +282,13 @@ pub fn open_renewed(
     if record.kind == StoreKind::Memory {
         return open_for(record, &keys.credentials, salt); // it has neither keys nor markers
     }
-    let first = record.clone();
+    let (first, urls) = (record.clone(), source.urls());
     let open = move |credentials: &StoreCredentials, record: Option<&StoreRecord>| {
         let record = record.unwrap_or(&first);
-        let root = open_root(record, credentials, Timeouts::default())?;
+        let root = match record.kind {
+            StoreKind::S3 => open_s3(record, credentials, Timeouts::default(), urls.clone())?,
+            StoreKind::Dir | StoreKind::Memory => open_root(record, credentials, Timeouts::default())?,
+        };
         let Some(cluster) = record.marker() else { return Ok(root) };
         Ok(Arc::new(marked::Marked::new(root, data_directory(record), cluster)) as Arc<dyn ObjectStore>)
     };
@@ -307,7 +317,7 @@ pub async fn list_all(store: &dyn ObjectStore, prefix: &str) -> Result<Vec<(Stri
 }
 
 /// Where a record has its objects, in the bucket or directory.
-fn data_directory(record: &StoreRecord) -> String {
+pub fn data_directory(record: &StoreRecord) -> String {
     join_prefix(&record.prefix, &record.id.to_string())
 }
 
@@ -352,17 +362,28 @@ pub fn open_root(
     match record.kind {
         StoreKind::Memory => Ok(MemoryStore::named(&record.endpoint)),
         StoreKind::Dir => Ok(Arc::new(DirStore::open(Path::new(&record.endpoint))?)),
-        StoreKind::S3 => open_s3(record, credentials, timeouts),
+        StoreKind::S3 => open_s3(record, credentials, timeouts, None),
     }
 }
 
 #[cfg(feature = "s3")]
-fn open_s3(r: &StoreRecord, c: &StoreCredentials, t: Timeouts) -> Result<Arc<dyn ObjectStore>, StoreError> {
-    Ok(Arc::new(s3::S3Store::open(r, c, t)?))
+fn open_s3(
+    r: &StoreRecord,
+    c: &StoreCredentials,
+    t: Timeouts,
+    urls: Option<Arc<dyn UrlSource>>,
+) -> Result<Arc<dyn ObjectStore>, StoreError> {
+    let urls = urls.map(|from| s3::signed::SignedUrls::new(r, "", from));
+    Ok(Arc::new(s3::S3Store::connect(r, c, t, urls, false)?))
 }
 
 #[cfg(not(feature = "s3"))]
-fn open_s3(_: &StoreRecord, _: &StoreCredentials, _: Timeouts) -> Result<Arc<dyn ObjectStore>, StoreError> {
+fn open_s3(
+    _: &StoreRecord,
+    _: &StoreCredentials,
+    _: Timeouts,
+    _: Option<Arc<dyn UrlSource>>,
+) -> Result<Arc<dyn ObjectStore>, StoreError> {
     Err(StoreError::Config("this build has no S3 support; build with --features s3".into()))
 }
 

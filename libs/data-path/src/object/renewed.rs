@@ -1,7 +1,7 @@
 //! A store whose keys change while it is used: operators replace them, and those of a cloud role expire. Its
 //! address and its other settings come with the keys.
 
-use super::{Kept, ObjectBody, ObjectStore, PutMode, StoreError, retry::mix};
+use super::{Kept, ObjectBody, ObjectStore, PutMode, StoreError, retry::mix, signing::UrlSource};
 use async_trait::async_trait;
 use bytes::Bytes;
 use fusefs_types::{
@@ -42,6 +42,11 @@ pub trait KeySource: Send + Sync + 'static {
     /// Whether the source has learned of another [`StoreRecord::upload_tag`].
     fn is_outdated(&self, _upload_tag: &str) -> bool {
         false
+    }
+
+    /// Where requests are signed while the keys lack their secret.
+    fn urls(&self) -> Option<Arc<dyn UrlSource>> {
+        None
     }
 }
 

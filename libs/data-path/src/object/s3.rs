@@ -1,7 +1,11 @@
 //! S3 and everything that speaks its API. Single attempts: [`super::Retrying`] is the only retry loop.
 
 mod paging;
+pub(super) mod presign;
+pub(super) mod signed;
 pub(super) mod source;
+mod traits;
+pub(super) mod url_probe;
 
 use super::{
     Kept, ObjectBody, ObjectStore, PutMode, StoreError, Timeouts,
@@ -17,7 +21,6 @@ use super::{
     s3_resolver::StoreResolver,
     sending::Sending,
 };
-use async_trait::async_trait;
 use aws_sdk_s3::{
     Client,
     config::{
@@ -26,14 +29,17 @@ use aws_sdk_s3::{
     },
     types::{Delete, ObjectIdentifier},
 };
-use aws_smithy_types::{byte_stream::ByteStream, retry::RetryConfig, timeout::TimeoutConfig};
-use bytes::Bytes;
+use aws_smithy_runtime_api::client::http::SharedHttpClient;
+use aws_smithy_types::{
+    DateTime, byte_stream::ByteStream, date_time::Format, retry::RetryConfig, timeout::TimeoutConfig,
+};
 use fusefs_deadline::{Deadline, Headway};
 use fusefs_types::{
     cluster::{StoreCredentials, StoreRecord},
     limits,
 };
 use parking_lot::RwLock;
+use signed::SignedUrls;
 use std::{
     future::Future,
     ops::Range,
@@ -55,9 +61,6 @@ const BODY_MAX: u64 = 2 * limits::OBJECT_BYTES_MAX as u64;
 const ARCHIVES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 /// Keys in one ListObjectsV2 response (limit of the API).
 const LIST_PAGE: usize = 1000;
-
-/// Bytes per second of an upload that is only slow. One that takes longer may have met a dead connection.
-const UPLOAD_SLOW: u64 = 256 << 10;
 
 /// A client younger than this is not replaced: its connections are as new as those that a failure asks for.
 const FRESH: Duration = Duration::from_secs(1);
@@ -98,6 +101,8 @@ pub struct S3Store {
     headers: UploadHeaders,
     /// See [`StoreCredentials::authorities`].
     authorities: String,
+    /// None: it signs its requests itself.
+    urls: Option<Arc<SignedUrls>>,
     /// What the store said when it refused to delete in bulk.
     no_bulk: OnceLock<String>,
     /// The response to an upload has named a version.
@@ -131,13 +136,32 @@ impl Wait<'_> {
     }
 }
 
+fn region(record: &StoreRecord) -> &str {
+    if record.region.is_empty() { "us-east-1" } else { &record.region }
+}
+
+fn through(urls: Option<&Arc<SignedUrls>>, http: SharedHttpClient) -> SharedHttpClient {
+    match urls {
+        Some(urls) => urls.around(http),
+        None => http,
+    }
+}
+
 impl S3Store {
     /// Opens the bucket of a record; nothing is sent yet. An endpoint without a scheme is refused.
     pub fn open(r: &StoreRecord, c: &StoreCredentials, t: Timeouts) -> Result<S3Store, StoreError> {
-        S3Store::connect(r, c, t, false)
+        S3Store::connect(r, c, t, None, false)
     }
 
-    fn connect(r: &StoreRecord, c: &StoreCredentials, t: Timeouts, may_be_public: bool) -> Result<S3Store, StoreError> {
+    /// `urls` are used if the credentials lack their secret.
+    pub(super) fn connect(
+        r: &StoreRecord,
+        c: &StoreCredentials,
+        t: Timeouts,
+        urls: Option<Arc<SignedUrls>>,
+        may_be_public: bool,
+    ) -> Result<S3Store, StoreError> {
+        let urls = urls.filter(|_| c.lacks_secret());
         let plain = r.endpoint.starts_with("http://");
         if !r.endpoint.is_empty() && !plain && !r.endpoint.starts_with("https://") {
             return Err(StoreError::Config(format!(
@@ -156,13 +180,12 @@ impl S3Store {
             ));
         }
         let token = (!c.session_token.is_empty()).then(|| c.session_token.clone());
-        let region = if r.region.is_empty() { "us-east-1" } else { &r.region };
         let resolver = StoreResolver::new(&r.endpoint);
         let mut config = aws_sdk_s3::Config::builder()
             .behavior_version(BehaviorVersion::latest())
-            .region(Region::new(region.to_string()))
-            .force_path_style(r.path_style)
-            .http_client(http_client(&r.endpoint, &c.authorities, resolver.clone()))
+            .region(Region::new(region(r).to_owned()))
+            .force_path_style(r.path_style || urls.is_some())
+            .http_client(through(urls.as_ref(), http_client(&r.endpoint, &c.authorities, resolver.clone())))
             .interceptor(ClosingStore::default())
             .interceptor(PlainQuery)
             .sleep_impl(aws_sdk_s3::config::SharedAsyncSleep::new(TokioTimer))
@@ -171,12 +194,13 @@ impl S3Store {
             .stalled_stream_protection(StalledStreamProtectionConfig::disabled())
             .request_checksum_calculation(RequestChecksumCalculation::WhenRequired)
             .response_checksum_validation(ResponseChecksumValidation::WhenRequired);
-        config = match c.access_key.is_empty() {
+        config = match c.access_key.is_empty() || urls.is_some() {
             true => config.allow_no_auth(),
             false => config.credentials_provider(Credentials::new(&c.access_key, &c.secret_key, token, None, "fusefs")),
         };
-        if !r.endpoint.is_empty() {
-            config = config.endpoint_url(&r.endpoint);
+        let endpoint = if urls.is_some() { signed::PLACEHOLDER } else { &r.endpoint };
+        if !endpoint.is_empty() {
+            config = config.endpoint_url(endpoint);
         }
         Ok(S3Store {
             line: RwLock::new(Line::new(Client::from_conf(config.build()))),
@@ -190,6 +214,7 @@ impl S3Store {
             signing: Signing::new(&r.endpoint),
             headers: UploadHeaders::new(r)?,
             authorities: c.authorities.clone(),
+            urls,
             no_bulk: OnceLock::new(),
             versions: AtomicBool::new(false),
         })
@@ -215,6 +240,15 @@ impl S3Store {
         Ok(reply.last_modified.and_then(|at| at.as_nanos().try_into().ok()))
     }
 
+    /// The store's time (Unix ns), from its reply about an object below `prefix` that does not exist.
+    async fn time_ns(&self, prefix: &str) -> Option<i64> {
+        let (line, key) = (self.line(), super::join_prefix(prefix, "fusefs-probe/time"));
+        let call = line.client.get_object().bucket(&self.names.bucket).key(key).send();
+        let refusal = Deadline::after(self.attempt).wait(call).await?.err()?;
+        let date = refusal.raw_response()?.headers().get("date")?;
+        DateTime::from_str(date, Format::HttpDate).ok()?.as_nanos().try_into().ok()
+    }
+
     fn line(&self) -> Arc<Line> {
         self.line.read().clone()
     }
@@ -224,7 +258,7 @@ impl S3Store {
         if failed.since.elapsed() < FRESH || !Arc::ptr_eq(&self.line.read(), failed) {
             return;
         }
-        let http = http_client(&self.endpoint, &self.authorities, self.resolver.clone());
+        let http = through(self.urls.as_ref(), http_client(&self.endpoint, &self.authorities, self.resolver.clone()));
         let config = failed.client.config().to_builder().http_client(http).build();
         let fresh = Line::new(Client::from_conf(config));
         let mut line = self.line.write();
@@ -338,7 +372,8 @@ impl S3Store {
 
     /// At most [`DELETE_BATCH`] keys: in one call, or one by one where the store knows no such call.
     async fn delete_batch(&self, keys: &[String]) -> Result<Vec<Kept>, StoreError> {
-        if keys.len() == 1 || self.deletes_singly().is_some() {
+        // The signature of a URL does not cover the keys in the body.
+        if keys.len() == 1 || self.urls.is_some() || self.deletes_singly().is_some() {
             return self.delete_singly(keys).await;
         }
         let refused = match self.delete_at_once(keys).await {
@@ -459,134 +494,5 @@ impl S3Store {
             body.add(&piece);
         }
         Ok(body.finish())
-    }
-}
-
-#[async_trait]
-impl ObjectStore for S3Store {
-    async fn put(&self, key: &str, body: Bytes, mode: PutMode) -> Result<(), StoreError> {
-        self.put_parts(key, body.into(), mode).await
-    }
-
-    /// A write without a response, while no upload moves, is sent again over new connections while the first goes on.
-    /// Whichever is stored first counts: the bytes are the same.
-    async fn put_parts(&self, key: &str, body: ObjectBody, mode: PutMode) -> Result<(), StoreError> {
-        check_key(key)?;
-        let line = self.line();
-        let mut late = self.silence + Duration::from_millis(body.len() * 1000 / UPLOAD_SLOW);
-        let first = self.put_over(&line, key, body.clone(), mode);
-        tokio::pin!(first);
-        if let Some(done) = Deadline::since_step(late, &self.uploads).wait(&mut first).await {
-            return done;
-        }
-        let _turn = tokio::select! {
-            biased;
-            done = &mut first => return done,
-            turn = self.twice.lock() => turn,
-        };
-        Sending::current().goes_twice();
-        self.renew(&line);
-        loop {
-            late = late.saturating_mul(2); // a store that is only slow does not get ever more to do
-            let line = self.line();
-            let deadline = Deadline::since_step(late, &self.uploads);
-            let again = deadline.wait(self.put_over(&line, key, body.clone(), mode));
-            tokio::pin!(again);
-            let done = tokio::select! {
-                biased;
-                done = &mut first => {
-                    let copy = match done {
-                        Err(e) if e.is_transient() => again.await.unwrap_or(Err(e)),
-                        done => done,
-                    };
-                    return self.settled(key, &body, copy).await;
-                }
-                done = &mut again => done,
-            };
-            match done {
-                Some(Err(e)) if e.is_transient() => {}
-                Some(done) => return self.settled(key, &body, done).await,
-                None => self.renew(&line),
-            }
-            if let Ok(done) = tokio::time::timeout(self.silence, &mut first).await {
-                return self.settled(key, &body, done).await;
-            }
-        }
-    }
-
-    async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
-        Ok(self.read(key, range, usize::MAX).await?.join())
-    }
-
-    async fn get_parts(&self, key: &str, range: Range<u64>, part: usize) -> Result<ObjectBody, StoreError> {
-        self.read(key, Some(range), part).await
-    }
-
-    async fn delete_each(&self, keys: &[String]) -> Result<Vec<Kept>, StoreError> {
-        for key in keys {
-            check_key(key)?;
-        }
-        let mut kept = Vec::new();
-        for batch in keys.chunks(DELETE_BATCH) {
-            kept.extend(self.delete_batch(batch).await?);
-        }
-        Ok(kept)
-    }
-
-    fn deletes_singly(&self) -> Option<String> {
-        self.no_bulk.get().cloned()
-    }
-
-    fn keeps_versions(&self) -> bool {
-        self.versions.load(Ordering::Relaxed)
-    }
-
-    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<(String, u64)>, StoreError> {
-        let mut found: Vec<(String, u64)> = Vec::new();
-        let (start, mut after, mut token) = (after, after.map(str::to_string), None::<String>);
-        while found.len() < limit {
-            if let Some(marker) = token.as_deref().or(after.as_deref()) {
-                paging::check_intact(marker.strip_prefix(prefix).unwrap_or(marker))?;
-            }
-            let page = LIST_PAGE.min(limit - found.len());
-            let line = self.line();
-            let call = line
-                .client
-                .list_objects_v2()
-                .bucket(&self.names.bucket)
-                .prefix(prefix)
-                .set_start_after(after.clone().filter(|_| token.is_none()))
-                .set_continuation_token(token.clone())
-                .max_keys(page as i32)
-                .send();
-            let reply = self.within(&line, async { call.await.map_err(|e| self.names.explain(e)) }).await;
-            let reply = reply.map_err(|e| match e {
-                StoreError::NotFound => {
-                    StoreError::NoBucket(format!("the bucket {:?} does not exist", self.names.bucket))
-                }
-                e => e,
-            })?;
-            for o in reply.contents() {
-                let Some(key) = o.key() else { continue };
-                let is_archived = o.storage_class().is_some_and(|class| ARCHIVES.contains(&class.as_str()));
-                found.push((key.to_string(), o.size().filter(|_| !is_archived).unwrap_or(0).max(0) as u64));
-            }
-            if !paging::is_truncated(reply.is_truncated, reply.next_continuation_token()) {
-                break;
-            }
-            // A page may be empty although more follow.
-            let last = found.last().map(|(k, _)| k.clone()).or_else(|| after.clone());
-            let next = (last, reply.next_continuation_token.filter(|token| !token.is_empty()));
-            if (&next.0, &next.1) == (&after, &token) {
-                return Err(StoreError::Broken("a listing does not get any further".into()));
-            }
-            (after, token) = next;
-        }
-        found.truncate(limit);
-        // A server that ignores `start-after` would give its caller the same full page for ever.
-        if found.len() == limit && found.last().is_some_and(|(key, _)| Some(key.as_str()) == start) {
-            return Err(StoreError::Broken("a listing does not get any further".into()));
-        }
-        Ok(found)
     }
 }

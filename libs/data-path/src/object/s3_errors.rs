@@ -8,6 +8,9 @@ use std::error::Error;
 const UNKNOWN_CA: &str =
     "its certificate has an UnknownIssuer; name its CA as ca_file in the masters' key file, or in AWS_CA_BUNDLE";
 
+/// The error code for a request that no metanode signs, because its session has ended. No store sends it.
+pub(super) const SESSION_ENDED: &str = "FusefsSessionEnded";
+
 /// What the errors of one store name.
 pub(super) struct StoreNames {
     pub bucket: String,
@@ -50,6 +53,7 @@ impl StoreNames {
         let (bucket, key) = (&self.bucket, &self.access_key);
         match (status, code) {
             (_, "NoSuchBucket") => StoreError::NoBucket(format!("the bucket {bucket:?} does not exist ({text})")),
+            (_, SESSION_ENDED) => StoreError::SessionEnded,
             (_, "NoSuchKey") => StoreError::NotFound,
             (_, "InvalidObjectState") => StoreError::Archived,
             // The codes are Ceph's and MinIO's for a quota.

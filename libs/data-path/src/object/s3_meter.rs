@@ -44,8 +44,9 @@ impl Intercept for UploadMeter {
         _: &RuntimeComponents,
         _: &mut ConfigBag,
     ) -> Result<(), BoxError> {
-        let metered = MeteredBody { meter: self.clone(), begun: None, next: 0, rest: Bytes::new(), sent: 0 };
-        *context.request_mut().body_mut() = SdkBody::from_body_1_x(metered);
+        let meter = self.clone();
+        let metered = move || MeteredBody { meter: meter.clone(), begun: None, next: 0, rest: Bytes::new(), sent: 0 };
+        *context.request_mut().body_mut() = SdkBody::retryable(move || SdkBody::from_body_1_x(metered()));
         Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{
     NoKeys, ObjectBody, RetryPolicy, StoreError,
+    signing::UrlSource,
     source::{ExternalError, SourceStore},
 };
 use fusefs_deadline::Deadline;
@@ -36,6 +37,8 @@ struct OpenSource {
 /// See the module.
 pub struct Sources {
     ask: Box<AskAccess>,
+    /// For sources whose credentials lack their secret.
+    urls: Option<Arc<dyn UrlSource>>,
     open: Mutex<LruCache<String, Arc<OpenSource>>>,
 }
 
@@ -63,7 +66,19 @@ impl Sources {
     where
         F: Future<Output = Result<SourceAccess, NoKeys>> + Send + 'static,
     {
-        Arc::new(Sources { ask: Box::new(move |name| ask(name).boxed()), open: Mutex::new(LruCache::new(OPEN_MAX)) })
+        Sources::with_urls(ask, None)
+    }
+
+    /// The same for a mount, which may get signed URLs in the place of keys.
+    pub fn with_urls<F>(
+        ask: impl Fn(String) -> F + Send + Sync + 'static,
+        urls: Option<Arc<dyn UrlSource>>,
+    ) -> Arc<Sources>
+    where
+        F: Future<Output = Result<SourceAccess, NoKeys>> + Send + 'static,
+    {
+        let open = Mutex::new(LruCache::new(OPEN_MAX));
+        Arc::new(Sources { ask: Box::new(move |name| ask(name).boxed()), urls, open })
     }
 
     async fn reopen(&self, name: &str, source: &OpenSource) -> Result<Arc<dyn SourceStore>, StoreError> {
@@ -78,7 +93,7 @@ impl Sources {
         let reply = (self.ask)(name.to_owned()).await.map_err(refused).and_then(|access| {
             let mut present = source.present.lock();
             let same = present.as_ref().filter(|(old, _)| *old == access).map(|(_, store)| store.clone());
-            let store = same.map_or_else(|| open(&access), Ok)?;
+            let store = same.map_or_else(|| open_with(&access, self.urls.clone()), Ok)?;
             *present = Some((access, store.clone()));
             Ok(store)
         });
@@ -164,20 +179,27 @@ impl Sources {
 }
 
 /// Opens a source; nothing is sent yet.
+pub fn open(access: &SourceAccess) -> Result<Arc<dyn SourceStore>, StoreError> {
+    open_with(access, None)
+}
+
 #[cfg(feature = "s3")]
-pub fn open((place, keys): &SourceAccess) -> Result<Arc<dyn SourceStore>, StoreError> {
-    Ok(Arc::new(super::s3::source::S3Source::open(place, keys)?))
+fn open_with(
+    (place, keys): &SourceAccess,
+    urls: Option<Arc<dyn UrlSource>>,
+) -> Result<Arc<dyn SourceStore>, StoreError> {
+    Ok(Arc::new(super::s3::source::S3Source::open(place, keys, urls)?))
 }
 
 /// The region of a source that refuses the one in its record.
 #[cfg(feature = "s3")]
 pub async fn other_region((place, keys): &SourceAccess) -> Option<String> {
-    super::s3::source::S3Source::open(place, keys).ok()?.other_region().await
+    super::s3::source::S3Source::open(place, keys, None).ok()?.other_region().await
 }
 
 /// Every source is a bucket.
 #[cfg(not(feature = "s3"))]
-pub fn open(_: &SourceAccess) -> Result<Arc<dyn SourceStore>, StoreError> {
+fn open_with(_: &SourceAccess, _: Option<Arc<dyn UrlSource>>) -> Result<Arc<dyn SourceStore>, StoreError> {
     Err(StoreError::Config("this build has no S3 support; build with --features s3".into()))
 }
 

@@ -374,6 +374,9 @@ impl DataReader {
                 let error = match deadline.wait(self.blocks.frames(id, range.clone())).await {
                     None => return Err(Trouble::Fs(FsError::Io)),
                     Some(Ok(f)) => return Ok(f),
+                    Some(Err(FetchError::Store(crate::StoreError::SessionEnded))) => {
+                        return Err(Trouble::Fs(FsError::Stale));
+                    }
                     Some(Err(FetchError::Store(e))) => e,
                     Some(Err(FetchError::External(WindowError::Failed(object, e)))) if !e.is_transient() => {
                         return Err(Trouble::broken(id, Flaw::External(object, e)));

@@ -31,6 +31,7 @@ impl WriteFailure {
     pub(super) fn verdict(&self) -> Option<FsError> {
         match self {
             WriteFailure::Store(StoreError::Full(_)) => Some(FsError::NoSpace),
+            WriteFailure::Store(StoreError::SessionEnded) => Some(FsError::Stale),
             WriteFailure::Store(error) => (!error.is_transient()).then_some(FsError::Io),
             WriteFailure::Metanode(error) => (!error.is_retryable()).then_some(*error),
         }

@@ -108,6 +108,7 @@ impl Partition {
             Read::StatFs => Ok(ReadReply::StatFs(self.usage())),
             Read::Quotas { project } => Ok(ReadReply::Quotas(quota::list(self, *project))),
             Read::Owners { owners } => Ok(ReadReply::Owners(owners::list(self, owners))),
+            Read::Sign { .. } => Err(FsError::NotSupported), // only a metanode has keys
             // The state has no leases: the leader grants them.
             Read::Leased { read, .. } => self.read(session, read),
         }

@@ -167,3 +167,11 @@ fn a_large_edited_file_is_due_once_it_shrinks() {
     r.truncate(ino, SIZE).unwrap();
     assert_eq!(r.p.due_copies(ROOT, Some(r.stamp())).0, [ino]);
 }
+
+#[test]
+fn the_state_signs_nothing() {
+    use fusefs_types::signing::{SignRequest, StoreMethod, StoreRequest};
+    let request = StoreRequest { method: StoreMethod::Get, key: "key".into(), query: Vec::new(), headers: Vec::new() };
+    let asked = Box::new(SignRequest { source: "lake".into(), place: String::new(), was_refused: false, request });
+    assert_eq!(Rig::new().read(Read::Sign { asked }), Err(FsError::NotSupported));
+}

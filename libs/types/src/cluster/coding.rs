@@ -116,6 +116,6 @@ impl StoreRecord {
 
     /// A probe with all settings of this store in the place of its own.
     pub fn settings_in(&self, probe: &[ProbeCheck]) -> Vec<ProbeCheck> {
-        self.sse().in_probe(&self.coding().in_probe(probe))
+        super::with_signing(self.sse().in_probe(&self.coding().in_probe(probe)), self.signing())
     }
 }

@@ -11,6 +11,10 @@ const ASKED_KEYS: &str = "asked-keys";
 /// Entry in the probe of a volume's record, with the cluster that the marker beside its objects names.
 const VOLUME_MARKER: &str = "volume-marker";
 
+/// Entry in the probe of a store that says whether its mounts get signed URLs. Without it, that is undecided.
+const MOUNT_ACCESS: &str = "mount-access";
+const SIGNED_URLS: &str = "signed URLs";
+
 /// Failed check in the reply to a change of a store's address. It names the mounts that have not followed.
 pub const MOUNTS_FOLLOW_CHECK: &str = "mounts-follow";
 
@@ -115,10 +119,16 @@ impl StoreRecord {
         self.probe.iter().find(|check| check.name == VOLUME_MARKER)?.detail.parse().ok()
     }
 
-    /// Changes when uploads must go to another address, or check another marker. It is never empty.
+    /// Changes when uploads must go to another address, be signed elsewhere or check another marker. It is never empty.
     pub fn upload_tag(&self) -> String {
         let marker = self.marker().map(|cluster| cluster.to_string()).unwrap_or_default();
-        format!("{} {} {marker}", self.endpoint, self.path_style)
+        let signed = if self.signs_urls() { " signed" } else { "" };
+        format!("{} {} {marker}{signed}", self.endpoint, self.path_style)
+    }
+
+    /// Changes when a store moves, or the name of a source is given to other objects.
+    pub fn place_tag(&self) -> String {
+        format!("{} {} {}/{}", self.endpoint, self.path_style, self.bucket, self.prefix)
     }
 
     /// Whether it is S3 of AWS: without an endpoint, or at a regional, FIPS, dual-stack or VPC address.
@@ -156,6 +166,26 @@ impl StoreRecord {
     pub fn has_volume_keys(&self) -> bool {
         self.probe.iter().any(|c| c.name == VOLUME_KEYS_CHECK)
     }
+
+    /// Whether mounts get signed URLs in the place of keys. None: that has not been decided.
+    pub fn signing(&self) -> Option<bool> {
+        self.probe.iter().find(|check| check.name == MOUNT_ACCESS).map(|check| check.detail == SIGNED_URLS)
+    }
+
+    /// Whether that is decided, and they do.
+    pub fn signs_urls(&self) -> bool {
+        self.signing() == Some(true)
+    }
+}
+
+/// A probe with this [`StoreRecord::signing`] in the place of its own.
+pub fn with_signing(mut probe: Vec<ProbeCheck>, signing: Option<bool>) -> Vec<ProbeCheck> {
+    probe.retain(|check| check.name != MOUNT_ACCESS);
+    probe.extend(signing.map(|is_signed| {
+        let detail = if is_signed { SIGNED_URLS } else { "keys" }.into();
+        ProbeCheck { name: MOUNT_ACCESS.into(), ok: true, required: false, detail, fault: None }
+    }));
+    probe
 }
 
 /// Where masters get keys for mounts that open only the objects of their volume: the AssumeRole of a security token
@@ -214,6 +244,18 @@ pub struct StoreCredentials {
     pub authorities: String,
     /// The key of an encrypted store.
     pub coding: Option<super::CodingKey>,
+}
+
+impl StoreCredentials {
+    /// What a mount gets whose requests the metanodes sign. The ID of the access key is in each URL anyway.
+    pub fn without_secret(self) -> StoreCredentials {
+        StoreCredentials { secret_key: String::new(), session_token: String::new(), expires_ns: 0, ..self }
+    }
+
+    /// Whether these are such credentials.
+    pub fn lacks_secret(&self) -> bool {
+        !self.access_key.is_empty() && self.secret_key.is_empty()
+    }
 }
 
 impl std::fmt::Debug for StoreCredentials {

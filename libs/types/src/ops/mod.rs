@@ -239,6 +239,12 @@ macro_rules! operations {
                     /// Who, at most QUOTAS_MAX. Empty = all with a limit, for the partition of the volume's root.
                     owners: Vec<FileOwner>,
                 } }
+                /// The URL for a request to the volume's store or to a source (PROTOCOL 108). Any metanode with a
+                /// replica of the volume replies. AccessDenied or ReadOnly: the session may not make that request.
+                Sign { name: "sign", fields: {
+                    /// The request.
+                    asked: Box<$crate::signing::SignRequest>,
+                } }
                 /// Another read, which also asks for a read lease. The reply is [`ReadReply::Leased`] if that is
                 /// granted, and otherwise the plain one. Earlier versions see only the other read.
                 Leased { name: "leased", key: ino, fields: {

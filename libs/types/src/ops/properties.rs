@@ -13,6 +13,8 @@ pub const FEATURE_LEVEL: u32 = 17;
 /// The feature level of release b7cace5d, the oldest that can be part of a cluster. A leader raises its partition to it
 /// before it serves.
 pub const FLOOR_LEVEL: u32 = 16;
+/// Metanodes of this level sign URLs, and its clients use them.
+pub const SIGNING_LEVEL: u32 = 17;
 /// From this level on, every replica knows [`Read::LeaseEntries`](super::Read::LeaseEntries).
 pub const ENTRY_LEASE_LEVEL: u32 = 17;
 /// Feature level from which a partition acts on [`super::SetLock::memory`]. Below it, every replica ignores that field.

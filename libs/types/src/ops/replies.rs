@@ -244,6 +244,8 @@ pub enum ReadReply {
     Quotas(Vec<TreeQuota>),
     /// owners
     Owners(Vec<OwnerQuota>),
+    /// sign
+    SignedUrl(String),
     /// Another reply, with a read lease.
     Leased(Box<ReadReply>, ReadLeaseGrant),
 }

@@ -2,9 +2,10 @@
 
 mod listing;
 
-use super::S3Store;
+use super::{S3Store, signed::SignedUrls};
 use crate::object::{
     ObjectBody, ObjectStore, StoreError, Timeouts,
+    signing::UrlSource,
     source::{ExternalError, ListCursor, ObjectHead, SourcePage, SourceStore},
 };
 use async_trait::async_trait;
@@ -19,7 +20,7 @@ use fusefs_types::{
     external::ExternalObject,
     hooks, limits,
 };
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
 /// See the module.
 pub(crate) struct S3Source {
@@ -69,9 +70,18 @@ fn check(reply: &GetObjectOutput, object: &ExternalObject, range: &Range<u64>) -
 
 impl S3Source {
     /// Nothing is sent yet. Without credentials, requests are not signed.
-    pub(crate) fn open(place: &StoreRecord, keys: &StoreCredentials) -> Result<S3Source, StoreError> {
+    pub(crate) fn open(
+        place: &StoreRecord,
+        keys: &StoreCredentials,
+        urls: Option<Arc<dyn UrlSource>>,
+    ) -> Result<S3Source, StoreError> {
+        let urls = urls.map(|from| SignedUrls::new(place, &place.name, from));
         let prefix = if place.prefix.is_empty() { String::new() } else { format!("{}/", place.prefix) };
-        Ok(S3Source { s3: S3Store::connect(place, keys, Timeouts::default(), true)?, name: place.name.clone(), prefix })
+        Ok(S3Source {
+            s3: S3Store::connect(place, keys, Timeouts::default(), urls, true)?,
+            name: place.name.clone(),
+            prefix,
+        })
     }
 
     /// If the bucket refuses the region of its record, the one to try.
