@@ -32,16 +32,18 @@ conda_install() { # conda_install NAME PACKAGE: into $FUSEFS_TOOLS/conda/NAME
 # build_release COMMIT PROGRAM: an earlier release of fusefs with its test hooks, from this repository's history. It shares
 # the tests' dependencies: the same packages are selected, and only its own crates are compiled, without optimisation.
 build_release() {
-  local source="$FUSEFS_TOOLS/build/source" crate unoptimised=()
+  local source="$FUSEFS_TOOLS/build/source" crate profile=()
   git cat-file -e "$1^{commit}" || die "this clone lacks release $1; run: git fetch --unshallow"
   rm -rf "$source"; mkdir -p "$source"
   git archive "$1" | tar -x --touch -C "$source"
   for crate in "$source"/{libs/*,proto,metanode,fuse-client}; do
-    unoptimised+=(--config "profile.dev.package.fusefs-${crate##*/}.opt-level=0")
+    profile+=(--config "profile.dev.package.fusefs-${crate##*/}.opt-level=0")
   done
+  # Dependencies are shared only if they are compiled alike.
+  for crate in p256 rustls rustls-webpki; do profile+=(--config "profile.dev.package.$crate.opt-level='s'"); done
   # Cargo tells the crates of two checkouts apart only by the path of their .cargo/rustc-for-tests, so it runs in there.
   (export CARGO_BUILD_BUILD_DIR="$PWD/target"; cd "$source"
-    CARGO_INCREMENTAL=0 cargo build --quiet --locked "${unoptimised[@]}" -p fusefs-cli -p fusefs-chaos-tests --bin fusefs --test it)
+    CARGO_INCREMENTAL=0 cargo build --quiet --locked "${profile[@]}" -p fusefs-cli -p fusefs-chaos-tests --bin fusefs --test it)
   cp "$source/target/debug/fusefs" "$2"
 }
 

@@ -30,6 +30,9 @@ pub const BUCKET: &str = crate::s3double::BUCKET;
 /// Token with which tests read the metrics of all servers.
 pub const METRICS_TOKEN: &str = "a-token-that-reads-metrics";
 
+/// The address of the servers of [`Stack::start_remote`].
+pub const REMOTE: std::net::Ipv4Addr = std::net::Ipv4Addr::new(192, 0, 2, 1);
+
 /// Journal of a supervised mount: small, so that tests meet its limits.
 const TEST_JOURNAL_MIB: &str = "32";
 /// What a metanode logs when a mount's local reply to a write-behind operation was wrong
@@ -128,7 +131,7 @@ impl Stack {
         prepare: impl FnOnce(&ClusterDir) -> Result<()>,
         front: impl FnOnce(&str) -> Result<String>,
     ) -> Result<Stack> {
-        Stack::launch(program()?, shape, env, prepare, front)
+        Stack::launch(program()?, shape, env, |dir| prepare(dir), front)
     }
 
     /// Like [`Stack::start_with`], but servers, mounts and commands run this binary instead of the one under test.
@@ -136,16 +139,27 @@ impl Stack {
         Stack::launch(program.into(), shape, env, |_| Ok(()), |s3| Ok(s3.to_owned()))
     }
 
+    /// The same, with servers at an address that counts as another machine's. It is added to the test's own network.
+    pub fn start_remote(program: &Path, shape: Shape, env: &[(&str, &str)]) -> Result<Stack> {
+        ensure!(std::env::var_os("FUSEFS_ISOLATED").is_some(), "this test needs scripts/isolate");
+        crate::shell::sh(Path::new("/"), "ip", &["address", "replace", &REMOTE.to_string(), "dev", "lo"])?;
+        let prepare = |dir: &mut ClusterDir| {
+            dir.host = REMOTE;
+            Ok(())
+        };
+        Stack::launch(program.into(), shape, env, prepare, |s3| Ok(s3.to_owned()))
+    }
+
     fn launch(
         program: PathBuf,
         shape: Shape,
         env: &[(&str, &str)],
-        prepare: impl FnOnce(&ClusterDir) -> Result<()>,
+        prepare: impl FnOnce(&mut ClusterDir) -> Result<()>,
         front: impl FnOnce(&str) -> Result<String>,
     ) -> Result<Stack> {
         let tmp = scratch()?;
-        let dir = ClusterDir::open(&tmp.path().join("cluster"), shape)?;
-        prepare(&dir)?;
+        let mut dir = ClusterDir::open(&tmp.path().join("cluster"), shape)?;
+        prepare(&mut dir)?;
         let buckets = tmp.path().join("s3");
         std::fs::create_dir_all(buckets.join(BUCKET))?;
         let s3 = versitygw::start(&buckets)?;

@@ -544,7 +544,7 @@ fn wrong_addresses_names_and_keys_are_told_within_15_seconds() -> Result<()> {
     let token = keys.path().join("token");
     fs::write(&token, "not-the-token-of-this-cluster")?;
     let token = run(&["status", "--token-file", token.to_str().context("path")?])?;
-    ensure!(token.contains("no valid cluster token"), "{token}");
+    ensure!(token.contains("so it was not sent"), "{token}");
     println!("{dead}{bucket}{refused}{volume}{name}{wrong_keys}{token}");
     Ok(())
 }

@@ -27,7 +27,9 @@ const ONE_OF_EACH: Shape = Shape { masters: 1, metanodes: 1 };
 
 /// A store of 24 MiB whose garbage goes soon, and two mounts that cannot see each other's journals.
 fn small_store() -> Result<(Stack, Small, [PathBuf; 2])> {
-    let mut stack = Stack::start_with(ONE_OF_EACH, &[("FUSEFS_OBJECT_GRACE_MS", "1000"), ("FUSEFS_BACKUP_MS", "0")])?;
+    // What a killed client has uploaded but not committed is left to the sweep.
+    let env = [("FUSEFS_OBJECT_GRACE_MS", "1000"), ("FUSEFS_SWEEP_GRACE_MS", "1000"), ("FUSEFS_BACKUP_MS", "0")];
+    let mut stack = Stack::start_with(ONE_OF_EACH, &env)?;
     let mut small = Small::default();
     small.replace_sized(&stack.bucket_dir(), 24 << 20)?;
     run(&stack, "volume create work")?;

@@ -10,6 +10,7 @@ use fusefs_chaos_tests::{
     intruder::Intruder,
     minio,
     replay::nemesis::pause,
+    s3double::{ACCESS_KEY, S3Double, SECRET_KEY},
     secrets::give_keys,
     shell::sh,
     stack::{BUCKET, Stack, eventually, scratch},
@@ -22,9 +23,14 @@ use fusefs_types::{
     cluster::{MasterCall, MasterReply, SessionGrant, SessionRequest},
     ids::{Incarnation, MountId},
     ops::{Envelope, FEATURE_LEVEL, FLOOR_LEVEL, Read, ReadReply},
-    signing::{SignRequest, StoreMethod, StoreMethod::*, StoreRequest},
+    signing::{RelayOutcome, RelayedUpload, SignRequest, StoreMethod, StoreMethod::*, StoreRequest},
 };
-use std::{fs, path::Path, time::Duration};
+use std::{
+    fs,
+    path::Path,
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    time::Duration,
+};
 use tokio::runtime::Runtime;
 
 const SOON: Duration = Duration::from_secs(60);
@@ -76,16 +82,31 @@ impl Tenant<'_> {
     }
 
     fn sign(&self, envelope: &Envelope, source: &str, method: StoreMethod, key: &str) -> Result<String, FsError> {
-        let request = StoreRequest { method, key: key.into(), query: Vec::new(), headers: Vec::new() };
-        let place = String::new(); // so the metanode asks the masters
-        let read =
-            Read::Sign { asked: Box::new(SignRequest { source: source.into(), place, was_refused: false, request }) };
-        let metanode = self.stack.dir.metanode_addrs().remove(0);
-        let call = self.intruder.transport.read(&metanode, envelope.clone(), PartitionId(0), &read);
-        match self.runtime.block_on(call).map_err(|e| e.error)?.result.map_err(|r| r.error)? {
+        match self.ask(envelope, source, (method, key), None)? {
             ReadReply::SignedUrl(url) => Ok(url),
             _ => Err(FsError::Io),
         }
+    }
+
+    fn relay(&self, envelope: &Envelope, key: &str) -> Result<ReadReply, FsError> {
+        self.ask(envelope, "", (Put, key), Some(RelayedUpload { body: "relayed".into(), if_absent: true }))
+    }
+
+    fn ask(
+        &self,
+        envelope: &Envelope,
+        source: &str,
+        (method, key): (StoreMethod, &str),
+        upload: Option<RelayedUpload>,
+    ) -> Result<ReadReply, FsError> {
+        let request = StoreRequest { method, key: key.into(), query: Vec::new(), headers: Vec::new() };
+        let place = String::new(); // so the metanode asks the masters
+        let read = Read::Sign {
+            asked: Box::new(SignRequest { source: source.into(), place, was_refused: false, request, upload }),
+        };
+        let metanode = self.stack.dir.metanode_addrs().remove(0);
+        let call = self.intruder.transport.read(&metanode, envelope.clone(), PartitionId(0), &read);
+        self.runtime.block_on(call).map_err(|e| e.error)?.result.map_err(|r| r.error)
     }
 }
 
@@ -144,6 +165,9 @@ fn nothing_that_a_mount_receives_opens_another_volume() -> Result<()> {
             ensure!(sign(method, key) == Err(FsError::AccessDenied), "{method:?} {key}");
         }
     }
+    ensure!(
+        tenant.relay(&me, &theirs) == Err(FsError::AccessDenied) && tenant.relay(&me, &own) == Err(FsError::Exists)
+    );
     let other = json(&stack, "volume show other")?["id"].as_u64().context("no ID")?;
     let elsewhere = Envelope { volume: fusefs_types::VolumeId(other as _), ..me.clone() };
     ensure!(tenant.sign(&elsewhere, "", Get, &theirs) == Err(FsError::Unauthenticated));
@@ -171,6 +195,7 @@ fn a_read_only_token_writes_nothing_and_a_source_gives_no_keys_away() -> Result<
     let (me, own) = (envelope(&grant), format!("{}/ab/object", data_directory(&grant.store)));
     ensure!(tenant.sign(&me, "", Get, &own).is_ok());
     ensure!([Put, Delete].iter().all(|method| tenant.sign(&me, "", *method, &own) == Err(FsError::ReadOnly)));
+    ensure!(tenant.relay(&me, &own) == Err(FsError::ReadOnly));
 
     let access = tenant.ask_master(me.clone(), MasterCall::SourceAccess(grant.volume.id, "lake".into()))?;
     ensure!(matches!(&access, Ok(MasterReply::StoreAccess(_, keys)) if keys.lacks_secret()), "{access:?}");
@@ -217,6 +242,25 @@ fn any_metanode_with_the_keys_signs_while_the_masters_are_down() -> Result<()> {
     Ok(())
 }
 
+/// No probe has shown that it is safe, and with MinIO's STS it is not. Checks: PROTOCOL 108.
+#[test]
+fn an_upload_to_a_store_with_an_sts_gets_no_url() -> Result<()> {
+    let (runtime, keys) = (Runtime::new()?, scratch()?);
+    let s3 = runtime.block_on(S3Double::memory())?;
+    give_keys(&keys.path().join("own.toml"), ACCESS_KEY, SECRET_KEY)?;
+    let env = [("FUSEFS_CREDENTIALS_DIR", keys.path().to_str().context("path")?)];
+    let stack = Stack::start_with(Shape { masters: 1, metanodes: 1 }, &env)?;
+    let added = run(&stack, &format!("store add sts {}/{BUCKET} --credential own", s3.endpoint))?;
+    ensure!(added.contains("gets keys that open only"), "{added}");
+    run(&stack, "volume create own --store sts --partitions 1")?;
+    let tenant = Tenant::new(&stack, false)?;
+    let grant = tenant.open()?;
+    let (me, own) = (envelope(&grant), format!("{}/ab/object", data_directory(&grant.store)));
+    ensure!(tenant.sign(&me, "", Put, &own) == Err(FsError::NotSupported));
+    ensure!(tenant.relay(&me, &own) == Ok(ReadReply::Relayed(RelayOutcome::default())));
+    Ok(())
+}
+
 #[test]
 fn a_running_mount_follows_from_keys_to_urls_and_back() -> Result<()> {
     let mut stack = Stack::start(Shape { masters: 1, metanodes: 1 })?;
@@ -243,7 +287,7 @@ fn a_running_mount_follows_from_keys_to_urls_and_back() -> Result<()> {
 /// An issued access key has no STS, and this MinIO obeys headers that are not signed.
 #[test]
 #[ignore = "full: needs MinIO or rclone"]
-fn a_store_whose_urls_confine_nothing_is_added_only_on_request() -> Result<()> {
+fn uploads_to_a_store_that_obeys_unsigned_headers_are_relayed_and_survive_kills() -> Result<()> {
     let (tmp, keys) = (scratch()?, scratch()?);
     let server = minio::start(tmp.path())?.context(minio::MISSING)?;
     server.mc(&[
@@ -260,12 +304,44 @@ fn a_store_whose_urls_confine_nothing_is_added_only_on_request() -> Result<()> {
     ])?;
     give_keys(&keys.path().join("issued.toml"), "issued", minio::SECRET)?;
     let env = [("FUSEFS_CREDENTIALS_DIR", keys.path().to_str().context("path")?)];
-    let stack = Stack::start_with(Shape { masters: 1, metanodes: 1 }, &env)?;
-    let add = format!("store add lax {}/{} --credential issued", server.endpoint, minio::BUCKET);
-    let refusal = format!("{:#}", run(&stack, &add).err().context("the store was added")?);
-    ensure!(refusal.contains("x-amz-copy-source") && refusal.contains("--whole"), "{refusal}");
-    ensure!(run(&stack, &format!("{add} --whole"))?.contains("keys of the whole store"));
-    Ok(())
+    let mut stack = Stack::start_with(Shape { masters: 1, metanodes: 3 }, &env)?;
+    let added = run(&stack, &format!("store add lax {}/{} --credential issued", server.endpoint, minio::BUCKET))?;
+    ensure!(added.contains("uploads pass through the metanodes"), "{added}");
+    run(&stack, "volume create own --store lax --partitions 1")?;
+    let tenant = Tenant::new(&stack, false)?;
+    let grant = tenant.open()?;
+    let own = format!("{}/ab/object", data_directory(&grant.store));
+    ensure!(
+        grant.credentials.lacks_secret() && tenant.sign(&envelope(&grant), "", Put, &own) == Err(FsError::NotSupported)
+    );
+    drop(tenant);
+
+    let [writer, reader] = [stack.mount("own", &[])?, stack.mount("own", &[])?];
+    let (path, block) = (stack.at(writer).join("file"), |n: usize| vec![n as u8; 5 * LARGE]);
+    let (written, is_done) = (AtomicUsize::new(0), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let writing = scope.spawn(|| -> Result<()> {
+            let mut file = fs::File::create(&path)?;
+            while !is_done.load(Relaxed) {
+                std::io::Write::write_all(&mut file, &block(written.load(Relaxed)))?;
+                file.sync_all()?;
+                written.fetch_add(1, Relaxed);
+            }
+            Ok(())
+        });
+        // One of them is the relay.
+        let killed = stack.servers.metanodes.iter_mut().try_for_each(|metanode| {
+            ensure!(metanode.kill());
+            let before = written.load(Relaxed);
+            eventually(SOON, || Ok(written.load(Relaxed) > before + 1))?;
+            metanode.start()?;
+            metanode.wait_http("/readyz")
+        });
+        is_done.store(true, Relaxed);
+        writing.join().map_err(|_| anyhow!("the writer has panicked"))?.and(killed)
+    })?;
+    ensure!(fs::read(stack.at(reader).join("file"))? == Vec::from_iter((0..written.into_inner()).flat_map(block)));
+    run(&stack, "fsck own --read-data").map(drop)
 }
 
 /// Checks: SEMANTICS rotation.

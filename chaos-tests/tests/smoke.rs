@@ -83,6 +83,7 @@ fn a_seed_of_the_swarm_finds_no_violation() -> Result<()> {
             Setup::LastRelease.into(),
             Setup::Paged.into(),
             Event::Eviction.into(),
+            Event::Suspension.into(),
             Race::WalDatabase.into(),
         ];
         choices.contains(&Event::KillClient.into()) && !unwanted.iter().any(|choice| choices.contains(choice))

@@ -17,6 +17,7 @@ mod oracle;
 mod races;
 mod rounds;
 mod run_log;
+mod tokens;
 pub mod world;
 
 use anyhow::{Context, Result, ensure};

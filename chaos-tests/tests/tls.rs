@@ -1,5 +1,7 @@
 //! TLS between the parts of a cluster: what an eavesdropper gets, and changes while applications work.
 
+mod tokens;
+
 use crate::{backup::run, rotation::Load};
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
@@ -19,6 +21,7 @@ use std::{
 };
 
 const VOLUME: &str = "name-of-a-volume";
+const NAME: &str = "name-of-a-private-file";
 /// Contents of a file, which is small enough to travel to a metanode.
 const WORDS: &[u8] = b"what only the owner of this file may read; ";
 const SMALL_FILES: u64 = 100;
@@ -45,7 +48,12 @@ fn curl(stack: &Stack, tls: bool, server: SocketAddr, path: &str, token: &str) -
     let mut curl = Command::new("curl");
     curl.args(["--silent", "--show-error", "--fail", "--noproxy", "*", "--connect-to", &format!("fusefs:1:{server}")]);
     if tls {
-        curl.arg("--cacert").arg(stack.dir.root().join(fusefs_wire::CA_FILE));
+        // Monitoring gets the CA once.
+        let ca = stack.tmp().join("monitoring.crt");
+        if !ca.exists() {
+            fs::write(&ca, stack.fusefs(&["tls", "ca"])?)?;
+        }
+        curl.arg("--cacert").arg(ca);
     }
     let url = format!("{}://fusefs:1{path}", if tls { "https" } else { "http" });
     let ended = curl.args(["--header", &format!("Authorization: Bearer {token}"), &url]).output()?;
@@ -56,8 +64,8 @@ fn curl(stack: &Stack, tls: bool, server: SocketAddr, path: &str, token: &str) -
 /// Has mounts, operators and monitoring use a cluster; returns what must not be overheard.
 fn work(stack: &mut Stack, tls: bool) -> Result<Vec<(&'static str, Vec<u8>)>> {
     stack.fusefs(&["volume", "create", VOLUME])?;
-    stack.mount(VOLUME, &[])?;
-    let mut file = fs::File::create(stack.at(0).join("file"))?;
+    stack.mount(VOLUME, if tls { &[] } else { &["--insecure"] })?;
+    let mut file = fs::File::create(stack.at(0).join(NAME))?;
     file.write_all(&WORDS.repeat(100))?;
     file.sync_all()?;
     let (cluster, mut reader) = (fs::read_to_string(stack.dir.token_file())?.trim().to_owned(), String::new());
@@ -88,6 +96,7 @@ fn work(stack: &mut Stack, tls: bool) -> Result<Vec<(&'static str, Vec<u8>)>> {
         ("the key of the store", stack.s3.secret_key.clone().into_bytes()),
         ("the bytes of the file", WORDS.to_vec()),
         ("an answer over HTTP", format!("\"name\":\"{VOLUME}\"").into_bytes()),
+        ("the name of the file", NAME.into()),
         ("metrics", b"# TYPE fusefs_".to_vec()),
     ])
 }
@@ -98,10 +107,13 @@ impl Overheard {
         let (tmp, mut capture) = (scratch()?, None);
         let prepare = |dir: &ClusterDir| {
             capture = Some(Capture::start(&addresses(dir)?, tmp.path())?);
-            if tls { Ok(fusefs_wire::init(dir.root())?) } else { Ok(()) }
+            Ok(())
         };
         let shape = Shape { masters: EACH, metanodes: EACH };
-        let mut stack = Stack::start_prepared(shape, &[], prepare, |s3| Ok(s3.to_owned()))?;
+        let mut stack =
+            Stack::start_prepared(shape, if tls { &[] } else { &[("FUSEFS_INSECURE", "true")] }, prepare, |s3| {
+                Ok(s3.to_owned())
+            })?;
         let secrets = work(&mut stack, tls)?;
         let (captured, servers) = (capture.context("no capture")?.end()?, addresses(&stack.dir)?);
         let at = |servers: &[SocketAddr], bytes: &[u8]| servers.iter().filter(|at| captured.heard(**at, bytes)).count();
@@ -130,6 +142,7 @@ fn an_eavesdropper_gets_neither_token_nor_key_nor_data() -> Result<()> {
         // The mount sends it to one of them, and raft to the others.
         ("the bytes of the file", 0, EACH),
         ("an answer over HTTP", EACH, 0),
+        ("the name of the file", 0, EACH),
         ("metrics", EACH, EACH),
     ] {
         let heard = plain.told[secret];
@@ -196,7 +209,7 @@ fn restart(stack: &mut Stack, load: &Load) -> Result<()> {
 
 #[test]
 #[ignore = "full: restarts each server several times"]
-fn a_cluster_goes_over_to_tls_and_renews_its_certificates_under_load() -> Result<()> {
+fn a_cluster_goes_over_to_certificate_files_and_renews_them_under_load() -> Result<()> {
     let mut stack = Stack::start(Shape { masters: 3, metanodes: 3 })?;
     stack.fusefs(&["volume", "create", VOLUME])?;
     stack.mount_supervised(VOLUME, &["--no-protect"], &[])?;

@@ -215,7 +215,7 @@ pub enum CliCommand {
     /// Save cluster addresses under a name.
     #[command(subcommand)]
     Context(ContextCommand),
-    /// Create and renew the CA and TLS certificates.
+    /// Print the CA, end plain text, or manage certificate files.
     #[command(subcommand)]
     Tls(TlsCommand),
     /// Create master keys for encrypted stores.
@@ -322,7 +322,7 @@ pub struct MasterArgs {
     pub token_file: Option<PathBuf>,
     /// Allow plaintext connections.
     ///
-    /// They are accepted alongside TLS. Required on a non-loopback address without certificates.
+    /// They are accepted alongside TLS. Without certificate files, this server also makes them.
     #[arg(long, env = "FUSEFS_INSECURE")]
     pub insecure: bool,
     /// Object store credentials.
@@ -390,7 +390,7 @@ pub struct MetanodeArgs {
     pub token_file: Option<PathBuf>,
     /// Allow plaintext connections.
     ///
-    /// They are accepted alongside TLS. Required on a non-loopback address without certificates.
+    /// They are accepted alongside TLS. Without certificate files, this server also makes them.
     #[arg(long, env = "FUSEFS_INSECURE")]
     pub insecure: bool,
     /// Failure domain for replica placement.

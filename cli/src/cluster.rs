@@ -6,7 +6,7 @@ use bytes::Bytes;
 use fusefs_admin::{AdminClient, Environment};
 use fusefs_local_cluster::{SystemClock, SystemRng};
 use fusefs_meta_client::{Components, GrpcTransport};
-use fusefs_types::auth::{ClusterToken, CredentialSource, instead_of, read_tokens};
+use fusefs_types::auth::{ClusterToken, CredentialSource, instead_of, is_service_account_token, read_tokens};
 use std::{
     ops::Deref,
     path::Path,
@@ -54,11 +54,11 @@ pub fn patient_token_source(file: Option<&Path>) -> CredentialSource {
     })
 }
 
-/// The ServiceAccount token in a file, if it is one: a JSON object, and two more parts. It may be longer than any
-/// cluster token. kubelet replaces it in time.
+/// The ServiceAccount token in a file, if it is one. It may be longer than any cluster token.
+/// kubelet replaces it in time.
 pub fn proof(file: &Path) -> Option<String> {
     let text = fusefs_wire::read_config_text(file).ok()?.trim().to_owned();
-    (text.starts_with("eyJ") && text.matches('.').count() == 2).then_some(text)
+    is_service_account_token(text.as_bytes()).then_some(text)
 }
 
 /// As [`token_source`], for a cluster token that a person has given: warns when every user can read it.

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 static NETWORKING: OnceLock<Networking> = OnceLock::new();
 
-/// Settles it. Without this call it is plain text, as for `fusefs dev`.
+/// Settles it. Without this call it is plain text.
 pub fn speak(networking: Networking) {
     let _ = NETWORKING.set(networking); // only tests read several command lines
 }

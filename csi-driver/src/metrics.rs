@@ -219,10 +219,6 @@ fn call_name(path: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::{
-        io::{AsyncReadExt, AsyncWriteExt},
-        net::TcpStream,
-    };
 
     struct Fixed;
 
@@ -259,21 +255,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_port_speaks_tls_where_the_cluster_does() {
-        for (networking, shown) in [(Networking::default(), true), (Networking::self_made(false).unwrap(), false)] {
-            let metrics = Arc::new(Metrics::default());
-            metrics.add(Arc::new(Fixed));
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let addr = listener.local_addr().unwrap();
-            let serving = tokio::spawn(metrics.serve_on(MetricsPort::new(listener, networking).unwrap()));
-            let mut caller = TcpStream::connect(addr).await.unwrap();
-            caller.write_all(b"GET /metrics HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
-            let mut reply = String::new();
-            caller.read_to_string(&mut reply).await.unwrap();
-            assert_eq!(reply.contains("fusefs_fixed 1"), shown, "{reply}");
-            assert_eq!(reply.contains("this port speaks TLS"), !shown, "{reply}");
-            serving.abort();
+    async fn the_port_speaks_both_tls_and_plain_text() {
+        let metrics = Arc::new(Metrics::default());
+        metrics.add(Arc::new(Fixed));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let serving =
+            tokio::spawn(metrics.serve_on(MetricsPort::new(listener, Networking::self_made().unwrap()).unwrap()));
+        for scheme in ["http", "https"] {
+            let mut curl = tokio::process::Command::new("curl");
+            curl.args(["-sk", &format!("{scheme}://{addr}/metrics")]).env("no_proxy", "*");
+            let reply = curl.output().await.unwrap().stdout;
+            assert!(String::from_utf8_lossy(&reply).contains("fusefs_fixed 1"), "{scheme}");
         }
+        serving.abort();
     }
 
     #[test]

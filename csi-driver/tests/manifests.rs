@@ -577,17 +577,18 @@ fn by_default_servers_are_reached_by_all_pods_that_need_them_and_by_no_others() 
     assert_eq!(seen.len(), 4, "{seen:?}");
 }
 
-/// A server with neither would not start.
 #[test]
-fn servers_have_a_certificate_or_the_word_that_plain_text_is_wanted() {
-    let mut seen = BTreeSet::new();
-    for server in objects().iter().filter(|o| o.kind() == "StatefulSet") {
-        let pod = serde_json::to_string(&server.pod()).expect("JSON");
-        let encrypted = ["ca.crt", "tls.crt", "tls.key"].iter().all(|file| pod.contains(file));
-        assert_ne!(encrypted, pod.contains("FUSEFS_INSECURE"), "{}", server.place());
-        seen.insert(encrypted);
+fn no_pod_allows_plain_text_by_default_and_node_plugins_with_a_service_account_have_a_ca() {
+    let mut plugins = 0;
+    for o in objects() {
+        let pod = serde_json::to_string(&o.pod()).expect("JSON");
+        assert!(!pod.contains("\"FUSEFS_INSECURE\""), "{}", o.place());
+        if pod.contains("\"audience\":\"csi.fusefs.io\"") {
+            assert!(pod.contains("-ca\"") || pod.contains("-tls\""), "{}", o.place());
+            plugins += 1;
+        }
     }
-    assert_eq!(seen.len(), 2);
+    assert!(plugins > 0);
 }
 
 /// Checks: PROTOCOL 50.

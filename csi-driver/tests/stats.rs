@@ -49,12 +49,15 @@ struct Tmpfs;
 #[async_trait]
 impl Runtime for Tmpfs {
     async fn stage(&self, spec: &MountSpec) -> CsiResult<()> {
+        if spec.name == "refused" {
+            return Err(fusefs_csi_driver::Fault::unavailable("the masters refuse it"));
+        }
         let source = plan::source(&spec.name);
         mount(Some(&*source), &spec.staging, Some("tmpfs"), MsFlags::empty(), Some("size=1m")).unwrap();
         Ok(())
     }
     async fn unstage(&self, spec: &MountSpec, _: Duration) -> CsiResult<Unstaged> {
-        umount2(&spec.staging, MntFlags::MNT_DETACH).unwrap();
+        assert!(umount2(&spec.staging, MntFlags::MNT_DETACH).is_ok() || spec.name == "refused");
         Ok(Unstaged::Flushed)
     }
     async fn status(&self, _: &MountSpec) -> RuntimeStatus {
@@ -84,19 +87,23 @@ impl Bench {
         self.path(name).to_str().unwrap().to_owned()
     }
 
-    async fn mount(&self, volume: &str) {
+    async fn stage(&self, volume: &str) -> Result<VolumeCapability, Code> {
         let capability = VolumeCapability {
             access_type: Some(AccessType::Mount(MountVolume::default())),
             access_mode: Some(AccessMode { mode: Mode::MultiNodeMultiWriter.into() }),
         };
-        let (staging_target_path, target_path) = (self.text(volume), self.text(&format!("pod-of-{volume}")));
         let stage = NodeStageVolumeRequest {
             volume_id: volume.into(),
-            staging_target_path: staging_target_path.clone(),
+            staging_target_path: self.text(volume),
             volume_capability: Some(capability.clone()),
             ..Default::default()
         };
-        self.service.node_stage_volume(Request::new(stage)).await.unwrap();
+        self.service.node_stage_volume(Request::new(stage)).await.map(|_| capability).map_err(|e| e.code())
+    }
+
+    async fn mount(&self, volume: &str) {
+        let capability = self.stage(volume).await.unwrap();
+        let (staging_target_path, target_path) = (self.text(volume), self.text(&format!("pod-of-{volume}")));
         let publish = NodePublishVolumeRequest {
             volume_id: volume.into(),
             staging_target_path,
@@ -170,6 +177,10 @@ async fn child_hung() {
     }
     until("a volume without entries", async || b.health("vol-2", None).await.ok().filter(Vec::is_empty)).await;
     assert_eq!(b.health("vol-3", None).await, Err(Code::NotFound));
+    assert_eq!(b.stage("refused").await, Err(Code::Unavailable));
+    assert_eq!(b.health("refused", None).await, Ok(vec![(VolumeHealthErrorType::Inaccessible, "StageFailed".into())]));
+    b.unmount("refused").await;
+    assert_eq!(b.health("refused", None).await, Err(Code::NotFound));
     drop(device);
     let condition = b.stats("vol-1", "pod-of-vol-1").await.volume_condition.unwrap();
     assert!(condition.abnormal, "{condition:?}");

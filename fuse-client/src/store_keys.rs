@@ -10,12 +10,12 @@ use fusefs_meta_client::MetaClient;
 use fusefs_types::{
     Clock, FsError,
     cluster::{MasterCall, StoreRecord},
-    signing::SignRequest,
+    signing::{RelayOutcome, SignRequest},
 };
 use std::sync::{Arc, Weak};
 
 const NO_SIGNER: &str =
-    "no metanode signs its requests; start the metanodes, and the masters from which they get the keys";
+    "a metanode has not signed or relayed the request; if this lasts, check the metanodes and the masters";
 
 /// Asks the masters for a session.
 struct SessionKeys {
@@ -48,14 +48,31 @@ impl KeySource for SessionKeys {
 /// Has the metanodes sign for a session.
 struct SessionUrls(Weak<MetaClient>);
 
+impl SessionUrls {
+    fn meta(&self) -> Result<Arc<MetaClient>, StoreError> {
+        self.0.upgrade().ok_or_else(|| StoreError::Denied("the mount has ended".into()))
+    }
+}
+
+fn store_error(error: FsError) -> StoreError {
+    match error {
+        FsError::Unavailable => StoreError::AwaitsKeys(NO_SIGNER.into()),
+        FsError::Stale => StoreError::SessionEnded,
+        FsError::Exists => StoreError::Exists,
+        error => StoreError::Denied(error.text().into()),
+    }
+}
+
 #[async_trait]
 impl UrlSource for SessionUrls {
-    async fn url(&self, asked: SignRequest) -> Result<String, StoreError> {
-        let meta = self.0.upgrade().ok_or_else(|| StoreError::Denied("the mount has ended".into()))?;
-        meta.sign(asked).await.map_err(|error| match error {
-            FsError::Unavailable => StoreError::AwaitsKeys(NO_SIGNER.into()),
-            FsError::Stale => StoreError::SessionEnded,
-            error => StoreError::Denied(error.text().into()),
+    async fn url(&self, asked: SignRequest) -> Result<Option<String>, StoreError> {
+        self.meta()?.sign(asked).await.map_err(store_error)
+    }
+
+    async fn relay(&self, asked: SignRequest) -> Result<RelayOutcome, StoreError> {
+        self.meta()?.relay(asked).await.map_err(|error| match error {
+            FsError::Unavailable => StoreError::Unreachable(NO_SIGNER.into()),
+            error => store_error(error),
         })
     }
 }

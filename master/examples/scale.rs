@@ -161,6 +161,7 @@ fn heartbeats(s: &ClusterState, round: u64, addresses: u64) -> Vec<Heartbeat> {
             orders: 3,
             zone,
             suspended: 0,
+            takes_plain_text: None,
             replicas,
             faults,
         }

@@ -110,6 +110,8 @@ pub struct Core {
     pub(crate) changing_masters: tokio::sync::Mutex<()>,
     pub(crate) opening: Mutex<ProposedSessions>,
     pub(crate) access: Access,
+    /// That of its port, if it has one.
+    pub(crate) transition: std::sync::OnceLock<fusefs_wire::Transition>,
 }
 
 impl Core {
@@ -146,6 +148,7 @@ impl Core {
             changing_masters: tokio::sync::Mutex::new(()),
             opening: Mutex::default(),
             access: Access::default(),
+            transition: Default::default(),
         })
     }
 
@@ -196,6 +199,8 @@ impl Core {
                     job: None,
                 }));
                 faults.extend(crate::memory::builds::report_to(envelope));
+                let are_all_upgraded = self.view(ClusterState::level) >= fusefs_cluster_state::level::PLAIN_TEXT;
+                faults.retain(|fault| are_all_upgraded || !fault.is_of_plain_text());
                 Ok(MasterReply::Faults(faults, LEVEL))
             }
             MasterCall::JoinMasters(members) => {
@@ -214,7 +219,7 @@ impl Core {
     pub(crate) async fn check_keys(&self, store: &StoreRecord, depth: CheckDepth) -> Vec<ProbeCheck> {
         let sts = self.view(|s| s.sts(store.id).cloned());
         let mut checks = Box::pin(keys::check::check(&self.stores, store, sts, depth, self.rng.next_u64())).await;
-        checks.extend(keys::master::exposure(&self.settings, store));
+        checks.extend(keys::master::exposure(&self.settings, self.is_in_transition(), store));
         checks
     }
 

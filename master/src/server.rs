@@ -18,7 +18,7 @@ use fusefs_raft_host::{
     Disk, GrpcNet, GrpcServer, GrpcSettings, HostError, JoinMode, PeerService, RealDisk, Superblock, Timers,
 };
 use fusefs_types::{Clock, NodeId, Rng, auth::ClusterTokens};
-use fusefs_wire::Networking;
+use fusefs_wire::{Networking, ServerPort};
 use futures::future::BoxFuture;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
@@ -42,9 +42,9 @@ pub enum StartError {
     /// Contradictory settings or an unusable token file.
     #[error(transparent)]
     Settings(#[from] SettingsError),
-    /// The files for TLS, or their absence.
+    /// The files for TLS.
     #[error(transparent)]
-    Networking(#[from] fusefs_wire::NetworkingError),
+    Networking(#[from] fusefs_wire::TlsFault),
     /// The port.
     #[error("cannot bind {0}: {1}; choose another --listen address or stop what uses it")]
     Bind(String, std::io::Error),
@@ -91,14 +91,20 @@ impl Server {
             if tokens.is_empty() && !bound.ip().is_loopback() {
                 return Err(token_needed(&bound.to_string()).into());
             }
-            let networking = Networking::of_server(bound, settings.cluster_token_file.as_deref(), settings.insecure);
-            let networking = networking?;
             if settings.advertise.is_empty() && settings.listen.ends_with(":0") {
                 settings.advertise = bound.to_string();
             }
             let dir = settings.data_dir.clone();
             let host = |e| StartError::Host(dir.clone(), e);
             fusefs_listener::make_private(&dir, &["raft"]).map_err(|e| host(HostError::Io(e)))?;
+            let networking = Networking::of_server(&ServerPort {
+                bound,
+                token_file: settings.cluster_token_file.as_deref(),
+                tokens: &tokens,
+                insecure: settings.insecure,
+                data_dir: &dir,
+                is_new: fusefs_listener::is_unused(&dir),
+            })?;
             let disk = RealDisk::open(dir.join("raft")).map_err(|e| host(HostError::Io(e)))?;
             let own = identify(&settings, &*disk, &*components.rng)?;
             let peers = if settings.peers.is_empty() { vec![own.addr.clone()] } else { settings.peers.clone() };
@@ -125,6 +131,7 @@ impl Server {
                 components.clock,
                 components.rng,
             );
+            core.transition.get_or_init(|| networking.transition().clone());
             Ok(Server { settings, listener, tokens, networking, log, core })
         })
     }
@@ -132,6 +139,11 @@ impl Server {
     /// The bound address.
     pub fn local_addr(&self) -> std::io::Result<SocketAddr> {
         self.listener.local_addr()
+    }
+
+    /// How far it has got from plain text.
+    pub fn transition(&self) -> fusefs_wire::Transition {
+        self.networking.transition().clone()
     }
 
     /// The core, to call it without a network.

@@ -81,7 +81,7 @@ pub struct MasterSettings {
     /// File with the cluster token; required off loopback. It is read again when it changes.
     #[serde(default)]
     pub cluster_token_file: Option<PathBuf>,
-    /// Allow plain text, even with certificates. Off loopback, a server without certificates needs this to start.
+    /// Accept plain text from other machines. Without certificate files, also use it with other servers.
     #[serde(default)]
     pub insecure: bool,
     /// Object stores may have http:// addresses off loopback. Otherwise new ones are refused, and others reported.
@@ -98,6 +98,9 @@ pub struct MasterSettings {
     /// is published on their node. Empty = none do.
     #[serde(default)]
     pub node_account: String,
+    /// In Kubernetes the ConfigMap of its namespace in which it publishes the token's CA. Empty = none.
+    #[serde(default)]
+    pub ca_config_map: String,
     /// Milliseconds of a session's lease.
     #[serde(default = "default_lease_ms")]
     pub lease_ms: u64,
@@ -237,6 +240,7 @@ impl MasterSettings {
             credentials_dir: None,
             metrics_token_file: None,
             node_account: String::new(),
+            ca_config_map: String::new(),
             lease_ms: default_lease_ms(),
             session_ttl_ms: default_session_ttl_ms(),
             mount_token_s: default_mount_token_s(),

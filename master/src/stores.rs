@@ -21,8 +21,8 @@ use fusefs_data_path::{
 use fusefs_types::{
     Cause, Clock, ClusterId, FsError, StoreFault, StoreId,
     cluster::{
-        CodingKey, MasterRefusal, ProbeCheck, SourceRecord, StoreCoding, StoreCredentials, StoreKind, StoreRecord,
-        StoreSts, VOLUME_KEYS_CHECK,
+        CodingKey, MasterRefusal, MountAccess, ProbeCheck, SourceRecord, StoreCoding, StoreCredentials, StoreKind,
+        StoreRecord, StoreSts, VOLUME_KEYS_CHECK,
     },
 };
 use parking_lot::Mutex;
@@ -320,10 +320,11 @@ impl Stores {
         }
     }
 
-    /// Whether signed URLs confine the mounts of a store.
-    pub(crate) async fn check_signing(&self, store: &StoreRecord, nonce: u64) -> Result<(), StoreError> {
+    /// How signed URLs can confine the mounts of a store.
+    pub(crate) async fn check_signing(&self, store: &StoreRecord, nonce: u64) -> Result<MountAccess, StoreError> {
         let own = self.bucket_credentials(store).await.map_err(|r| StoreError::AwaitsKeys(r.message))?;
-        Box::pin(object::check_signed_urls(store, &own, self.clock.clone(), nonce)).await
+        let access = Box::pin(object::check_signed_urls(store, &own, self.clock.clone(), nonce)).await?;
+        Ok(if fusefs_types::hooks::injected("relays-uploads") { MountAccess::Relayed } else { access })
     }
 
     async fn probe_now(&self, store: &StoreRecord, cluster: ClusterId, nonce: u64) -> Vec<ProbeCheck> {

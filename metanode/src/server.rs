@@ -17,7 +17,7 @@ use fusefs_types::{
     limits,
     problems::Problems,
 };
-use fusefs_wire::Networking;
+use fusefs_wire::{Networking, ServerPort};
 use futures::future::BoxFuture;
 use std::{
     net::SocketAddr,
@@ -89,8 +89,14 @@ impl Server {
             if tokens.is_empty() && !bound.ip().is_loopback() {
                 return Err(token_needed(&settings.listen));
             }
-            let networking = Networking::of_server(bound, settings.cluster_token_file.as_deref(), settings.insecure);
-            let networking = networking?;
+            let networking = Networking::of_server(&ServerPort {
+                bound,
+                token_file: settings.cluster_token_file.as_deref(),
+                tokens: &tokens,
+                insecure: settings.insecure,
+                data_dir: &settings.data_dir,
+                is_new: fusefs_listener::is_unused(&settings.data_dir),
+            })?;
             let addr = if settings.advertise.is_empty() { bound.to_string() } else { settings.advertise.clone() };
             let known = known::with_remembered(&settings.data_dir, &settings.masters);
             let mut masters = fusefs_meta_client::MetaSettings::showing(known, tokens.clone().into());
@@ -263,6 +269,7 @@ impl Server {
             blob_dir: Some(dir.join("blobs")),
             store: None,
             tokens: self.slot.tokens.clone(),
+            transition: self.networking.transition().clone(),
         };
         let identity = NodeIdentity { cluster, node: self.identity.node };
         Metanode::open(self.settings.clone(), identity, components).await.map_err(host)

@@ -34,7 +34,7 @@ pub struct MetanodeSettings {
     /// File with the cluster token; required off loopback. It is read again when it changes.
     #[serde(default)]
     pub cluster_token_file: Option<PathBuf>,
-    /// Allow plain text, even with certificates. Off loopback, a server without certificates needs this to start.
+    /// Accept plain text from other machines. Without certificate files, also use it with other servers.
     #[serde(default)]
     pub insecure: bool,
     /// File with a token that only reads the metrics.
@@ -221,9 +221,9 @@ pub enum StartError {
     /// The token file.
     #[error("cannot read the cluster token {0}: {1}")]
     Token(PathBuf, std::io::Error),
-    /// The files for TLS, or their absence.
+    /// The files for TLS.
     #[error(transparent)]
-    Networking(#[from] fusefs_wire::NetworkingError),
+    Networking(#[from] fusefs_wire::TlsFault),
     /// The port.
     #[error("cannot bind {0}: {1}; choose another --listen address or stop what uses it")]
     Bind(String, std::io::Error),

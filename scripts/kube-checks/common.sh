@@ -43,9 +43,9 @@ start_s3() {
 }
 
 chart() { # chart install|upgrade [HELM OPTION...]
-  "$HELM" "$1" fusefs deploy/helm/fusefs -n fusefs ${FUSEFS_KUBE_VALUES:+-f "$FUSEFS_KUBE_VALUES"} "${@:2}" -f - >/dev/null <<END
+  "$HELM" "$1" fusefs "${CHART:-deploy/helm/fusefs}" -n fusefs ${FUSEFS_KUBE_VALUES:+-f "$FUSEFS_KUBE_VALUES"} "${@:2}" -f - >/dev/null <<END
 image: {repository: ${FUSEFS_KUBE_IMAGE%:*}, tag: "${FUSEFS_KUBE_IMAGE##*:}"}
-tls: {insecureStores: true${KEYS:+, mode: required, issuer: helm}}
+tls: {${TLS-insecureStores: true}}
 storageClasses: [{name: fusefs, parameters: {owner: "65532:65532", purge: "${PURGE:-false}"}}]
 stores: [{name: main, url: "$URL", region: us-east-1, existingSecret: s3-main${KEYS:+, compress: zstd, keySecrets: [$KEYS]}}]
 END

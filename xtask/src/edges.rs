@@ -11,7 +11,7 @@ use std::{
 const EDGES: &[(&str, &[&str])] = &[
     ("libs/types", &[]),
     ("libs/deadline", &[]),
-    ("libs/wire", &[]),
+    ("libs/wire", &["types"]),
     ("libs/jobs", &["types"]),
     ("proto", &["types"]),
     ("libs/meta-state", &["types"]),

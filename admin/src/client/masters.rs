@@ -155,6 +155,11 @@ impl AdminClient {
         }
     }
 
+    /// Makes the servers refuse plain text. `force`: although callers still use it.
+    pub async fn require_tls(&self, force: bool) -> Result<()> {
+        self.call(MasterCall::RequireTls(force)).await.map(drop)
+    }
+
     /// The restore points of all volumes, deleted ones included.
     pub async fn backups(&self) -> Result<Vec<VolumeBackups>> {
         unpack!(self.call(MasterCall::ListBackups).await?, Backups(volumes))

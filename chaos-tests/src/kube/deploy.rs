@@ -24,7 +24,7 @@ const BUCKETS: [(&str, &str); 2] = [("main", "fusefs"), ("spare", "spare")];
 /// Store and StorageClass whose keys a step makes wrong.
 pub const SPARE: &str = BUCKETS[1].0;
 /// The cluster's token.
-pub const TOKEN: &str = "a-token-for-tests-only";
+pub const TOKEN: &str = "a-long-token-that-is-for-tests-only";
 /// Number of the first release: one is below it.
 const GENERATION: u64 = 2;
 /// Secret with the certificates.

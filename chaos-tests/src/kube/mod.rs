@@ -14,7 +14,7 @@
 //! | `FUSEFS_KUBE_RUNTIME` | `pod` (default) or `mountd` |
 //! | `FUSEFS_KUBE_FULL=1`, `FUSEFS_KUBE_KEEP=1` | everything instead of the smoke; leave the release for the next run |
 //! | `FUSEFS_KUBE_ONLY` | only faults with this text in their names: `deletion of metanode`, `drain\|cordoned` |
-//! | `FUSEFS_KUBE_TLS=1` | all of fusefs speaks TLS; not with `FUSEFS_KUBE_KEEP`, as each run has its own authority |
+//! | `FUSEFS_KUBE_TLS=1` | TLS with certificate files; not with `FUSEFS_KUBE_KEEP`, as each run has its own authority |
 //! | `FUSEFS_KUBE_BACK_SECONDS` | take an upgrade back, too; masters allow that for so long (`level_after_ms`) |
 //!
 //! How much the larger steps do:

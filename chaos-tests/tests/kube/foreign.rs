@@ -8,8 +8,8 @@ use fusefs_chaos_tests::kube::{
 };
 use serde_json::{Value, json};
 
-/// The masters' reply to a request without a token.
-const REFUSED: &str = "no valid cluster token";
+/// Without a token, a command cannot verify the masters, and they refuse plain text.
+const REFUSED: &str = "TLS is required";
 const POD: &str = "foreign";
 const KEY: &str = "foreign-key";
 /// Name of the container that has the token.

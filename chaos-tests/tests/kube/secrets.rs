@@ -16,7 +16,7 @@ use std::{
 
 const STEP: &str = "secrets";
 /// The next cluster token.
-const TOKEN: &str = "another-token-for-tests-only";
+const TOKEN: &str = "another-long-token-for-tests-only";
 /// How the token of a ServiceAccount begins, which node plugins have in place of the cluster's.
 const OF_SERVICE_ACCOUNT: &str = "eyJ";
 /// Users of the S3 server that take turns.

@@ -58,10 +58,7 @@ fn run(settings: KubeSettings) -> Result<()> {
 fn steps<'a>(run: &mut Run<'a>, release: &mut Release<'a>) -> Result<()> {
     let (a, b) = smoke::start(run)?;
     let volume = volume_of(run.cluster, smoke::CLAIM)?;
-    // With TLS it does not even get that far.
-    if !release.speaks_tls() {
-        run.fault("a foreign pod without token", &[&a, &b], |r| foreign::refused(r.cluster, &volume))?;
-    }
+    run.fault("a foreign pod without token", &[&a, &b], |r| foreign::refused(r.cluster, &volume))?;
     smoke::kills(run, &a, &b)?;
     run.total_loss(&b, &[&a])?;
     crowd::run(run, &[&a, &b])?;

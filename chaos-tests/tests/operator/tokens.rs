@@ -61,23 +61,20 @@ fn a_mount_outlives_its_token_and_says_so() -> Result<()> {
 
 /// Checks: SEMANTICS rotation.
 #[test]
-fn no_token_is_sent_to_a_tls_cluster_without_its_ca() -> Result<()> {
+fn a_client_needs_no_ca_file_for_servers_with_certificate_files() -> Result<()> {
     let encrypt = |dir: &ClusterDir| Ok(fusefs_wire::init(dir.root())?);
     let stack = Stack::start_prepared(ONE, &[], encrypt, |s3| Ok(s3.to_owned()))?;
     let advice = run(&stack, "volume create home")?;
     let (token, file) = (run(&stack, "token create jane --role admin")?, stack.tmp().join("jane.token"));
     replace(&file, &token)?;
-    let (master, point) = (stack.dir.master_addrs()[0].parse()?, stack.tmp().join("point"));
-    fs::create_dir(&point)?;
+    let master = stack.dir.master_addrs()[0].parse()?;
     let capture = Capture::start(&[master], stack.tmp())?;
-    let commands = ["status", "doctor", &format!("mount home {} --no-keeper", point.display())];
-    let named = commands.map(|line| {
-        fails_with(&stack, &format!("{line} --token-file {}", file.display()), "requires TLS: put its ca.crt")
-    });
+    for flag in ["", " --insecure"] {
+        run(&stack, &format!("volume show home --token-file {}{flag}", file.display()))?;
+    }
     let captured = capture.end()?;
     ensure!(captured.heard(master, b"426 Upgrade"), "the capture misses the attempts");
     ensure!(!captured.heard(master, token.trim().as_bytes()), "the token was sent in plain text");
-    named.into_iter().collect::<Result<()>>()?;
 
     let flags = advice.split_once(" DIRECTORY ").context("no advice")?.1;
     sh(stack.tmp(), "sh", &["-c", &format!("{} volume show home {flags}", stack.program().display())]).map(drop)
@@ -98,23 +95,6 @@ fn a_mount_is_not_upgraded_with_the_ca_of_another_cluster() -> Result<()> {
     fails_with(&stack, &format!("upgrade {}", stack.at(0).display()), "not valid under ca.crt")?;
     ensure!(stack.clients[0].processes().client == before);
     Ok(())
-}
-
-#[test]
-#[ignore = "full: a rare mistake of an operator, on a cluster of its own"]
-fn a_mount_that_lacks_the_ca_of_its_restarted_cluster_names_the_file() -> Result<()> {
-    let mut stack = Stack::start(ONE)?;
-    run(&stack, "volume create home")?;
-    let token = stack.tmp().join("token");
-    fs::copy(stack.dir.token_file(), &token)?;
-    stack.mount_supervised("home", &["--no-protect", "--token-file", &token.display().to_string()], &[])?;
-    stack.clients[0].serving()?;
-    fusefs_wire::init(stack.dir.root())?;
-    stack.servers.kill_all();
-    stack.servers.start()?;
-    soon_says(&stack, "doctor", "the cluster requires TLS: put its ca.crt")?;
-    fs::copy(stack.dir.root().join("ca.crt"), stack.tmp().join("ca.crt"))?;
-    Ok(fs::write(stack.at(0).join("file"), "back")?)
 }
 
 #[test]

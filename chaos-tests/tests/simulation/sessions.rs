@@ -242,6 +242,7 @@ impl SimCluster {
             orders: 3,
             zone: String::new(),
             suspended: 0,
+            takes_plain_text: None,
         };
         loop {
             let _ = self.services.ask(MasterCall::Heartbeat(beat.clone())).await;

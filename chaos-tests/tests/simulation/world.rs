@@ -189,6 +189,7 @@ impl World {
         let inner: Arc<dyn PeerNet> = self.net.paused.gate(node, inner);
         let net: Arc<dyn PeerNet> = Arc::new(LifeGate { inner, life: life.clone() });
         let components = MetanodeComponents {
+            transition: Default::default(),
             raft: fusefs_raft_host::HostComponents { disk: Arc::new(disk), net, clock, rng: rng.clone() },
             timers: Timers { propose: Duration::from_secs(2), ..Timers::default() },
             transport: transport.clone(),

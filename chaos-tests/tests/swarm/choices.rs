@@ -38,7 +38,7 @@ choices! {
         Spilled 50, Paged 50, Bursts 50, Replicated 50, FarStore 40, FarMetanodes 30, Trash 40, Quotas 40, Backups 50,
         ExactNames 25, CloseJournal 50, NoDelegations 25, DiskCache 30, LastRelease 20, EagerLeases 60,
         LocalLocks 40, NodeCache 60, Encrypted 55, Compressed 50, Imported 70, NarrowLeases 80, InlineBudget 60,
-        SkewedClocks 60,
+        SkewedClocks 60, Relayed 55,
     }
     Size { Inline 80, Staged 50, Large 40 }
     Idiom {
@@ -52,7 +52,7 @@ choices! {
         KillClient 80, KillKeeper 25, KillSupervisor 25, KillMetanode 40, KillMaster 30, PauseMount 35,
         PauseMetanode 30, PauseStore 30, Cut 35, Snapshot 35, Clone 30, Restore 25, Export 35, Undelete 35,
         SecondBucket 35, Eviction 30, RevokedToken 45, Probe 45, StrictBucket 70, Rekey 80, ChangeSource 85,
-        LateReplay 35, LostMarker 60,
+        LateReplay 35, LostMarker 60, RotateToken 60, Suspension 45,
     }
 }
 

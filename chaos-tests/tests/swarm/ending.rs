@@ -69,6 +69,10 @@ impl SwarmWorld {
                     ensure!(self.run("store show main")?.contains(name), "the store has lost its {name}");
                     self.gate.data_requests() != [0, 0]
                 }
+                Setup::Relayed => {
+                    self.run("store show main")?.contains("through the metanodes")
+                        && self.gate.data_requests() != [0, 0]
+                }
                 Setup::InlineBudget => self.has_packed_small_files()?,
                 Setup::Quotas => self.quota_used()? > 0,
                 Setup::Backups => {

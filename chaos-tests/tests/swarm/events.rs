@@ -13,7 +13,6 @@ use crate::{
 use anyhow::{Context, Result, ensure};
 use fusefs_chaos_tests::{
     replay::{Rng, nemesis::pause, proxy::GateMode},
-    secrets::replace,
     shell::sh,
     stack::{MountedClient, eventually},
     wires::End,
@@ -43,6 +42,7 @@ impl Event {
                 | Event::SecondBucket
                 | Event::Eviction
                 | Event::LateReplay
+                | Event::Suspension
         )
     }
 }
@@ -101,6 +101,8 @@ impl SwarmWorld {
                 times = (cut.lost()? > 0).into();
             }
             Event::RevokedToken => self.kill_without_token(seat, rng)?,
+            Event::RotateToken => self.rotate_token(seat, server, rng)?,
+            Event::Suspension => self.suspend(seat % 2)?,
             Event::Probe => drop(self.run("store probe main")?),
             Event::Rekey => self.rekey()?,
             Event::ChangeSource => self.change_source(seat, time)?,
@@ -145,19 +147,6 @@ impl SwarmWorld {
         sync.join().ok().context("a panic")??;
         ensure!(has_waited, "fsync has succeeded into a store without the marker");
         Ok(())
-    }
-
-    /// A client is killed while the token in its file is revoked. It keeps the session with its secret.
-    fn kill_without_token(&self, seat: usize, rng: &mut Rng) -> Result<()> {
-        let (mount, file) = (&self.stack.clients[self.first_client + seat], self.token_file(seat));
-        let made = json(&self.stack, "token create swarm --role volume --volume work")?;
-        // In this order, or the session could adopt the token and be suspended.
-        self.run(&format!("token revoke {}", made["token"].as_str().context("no ID")?))?;
-        replace(&file, made["secret"].as_str().context("no secret")?)?;
-        let upgrade = self.run(&format!("upgrade {}", mount.mountpoint.display()));
-        ensure!(upgrade.is_err_and(|error| error.to_string().contains("was revoked")), "the token still counts");
-        kill_client(mount, rng)?;
-        replace(&file, &fs::read_to_string(self.stack.dir.token_file())?)
     }
 
     /// A mount is killed with unwritten data of two files. Another mount overwrites one before the journal is replayed.
@@ -278,7 +267,7 @@ impl SwarmWorld {
 }
 
 /// Its successor comes at once, or as late as that of a fuse pod.
-fn kill_client(mount: &MountedClient, rng: &mut Rng) -> Result<()> {
+pub(super) fn kill_client(mount: &MountedClient, rng: &mut Rng) -> Result<()> {
     let before = mount.serving()?;
     pause(Duration::from_millis(rng.between(200, 500)));
     signal(before.supervisor, Signal::SIGSTOP)?;

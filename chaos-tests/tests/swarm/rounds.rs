@@ -82,7 +82,7 @@ fn all_rounds(world: &mut SwarmWorld, player: &mut Player, choices: &Choices, rn
         let (fault, delegated) = (event.filter(|event| event.is_fault()), world.metric("fusefs_answered_total"));
         let (waits, bypasses) = (world.metric(LEASE_WAITS), world.metric(LEASE_BYPASSES));
         world.seats[seat].was_restarted |=
-            matches!(fault, Some(Event::KillClient | Event::KillSupervisor | Event::RevokedToken));
+            matches!(fault, Some(Event::KillClient | Event::KillSupervisor | Event::RevokedToken | Event::RotateToken));
         player.oracle.is_disturbed = fault.is_some();
         let steps = if round == 0 || contests.is_empty() && event.is_none() { STEPS.1 } else { STEPS.0 };
         let strike = |world: &mut SwarmWorld| {

@@ -91,6 +91,9 @@ impl SwarmWorld {
         if has(Setup::NarrowLeases) {
             plants.push_str(",eager-narrow-leases");
         }
+        if has(Setup::Relayed) {
+            plants.push_str(",relays-uploads");
+        }
         let (keys, key) = (KeyDir::new()?, "first".to_owned());
         let mut env = [&SHORT_GRACES[..], &[keys.variable()]].concat();
         if is_crowded {

@@ -127,10 +127,14 @@ pub(super) fn received(
     })
 }
 
-/// Whether the client has connected, and has sent at most the probes that carry no credential.
+/// Whether the client has connected, and has sent at most probes and TLS ClientHellos, which carry no credential.
 pub(super) fn has_sent_nothing(connections: &[Vec<u8>]) -> bool {
     let is_probe = |bytes: &[u8]| bytes.starts_with(b"GET / ") || bytes.starts_with(b"GET /healthz ");
-    !connections.is_empty() && connections.iter().all(|bytes| bytes.is_empty() || is_probe(bytes))
+    let is_hello = |bytes: &[u8]| match bytes {
+        [0x16, 3, _, high, low, record @ ..] => record.len() == usize::from(u16::from_be_bytes([*high, *low])),
+        _ => false,
+    };
+    !connections.is_empty() && connections.iter().all(|bytes| bytes.is_empty() || is_probe(bytes) || is_hello(bytes))
 }
 
 /// Checks: SEMANTICS authentication.
@@ -138,7 +142,7 @@ pub(super) fn has_sent_nothing(connections: &[Vec<u8>]) -> bool {
 fn a_token_is_not_sent_to_the_port_of_another_user() -> Result<()> {
     let machine = UserMachine::new(&["ann", "bob"])?;
     let (ann, addr) = (machine.user(0), format!("127.0.0.1:{}", free_ports(1)?[0]));
-    ann.sh("umask 077; echo a-token-of-ann-0123456789 >token")?;
+    ann.sh("umask 077; echo a-token-of-ann-0123456789-0123456789 >token")?;
     let list = format!("{} volume list --master {addr} --token-file token", machine.program()?.display());
     let connections = received(machine.user(1).uid, &addr, |_| {
         let refusal = ann.sh_fails(&list)?;

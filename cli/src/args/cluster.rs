@@ -26,13 +26,13 @@ pub struct ClusterArgs {
     pub master: Vec<String>,
     /// Cluster or access token file.
     ///
-    /// Required unless the cluster runs on loopback only. `fusefs token create` creates access tokens. If a `ca.crt` is
-    /// in the same directory, connections use TLS.
+    /// Required unless the cluster runs on loopback only. `fusefs token create` creates access tokens. Servers are
+    /// verified by the token, or by a `ca.crt` in the same directory.
     #[arg(long, env = "FUSEFS_TOKEN_FILE", value_name = "FILE", help_heading = "Cluster")]
     pub token_file: Option<PathBuf>,
-    /// Allow servers without TLS.
+    /// Allow plain text.
     ///
-    /// Connects to them in plaintext even if there is a `ca.crt`.
+    /// It is used with servers that accept it, or if there is a `ca.crt`, with those that speak no TLS.
     #[arg(long, env = "FUSEFS_INSECURE", help_heading = "Cluster")]
     pub insecure: bool,
     /// Saved cluster to use.

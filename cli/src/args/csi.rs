@@ -41,9 +41,14 @@ pub struct CsiArgs {
     pub replicas: u32,
     /// Port for /metrics (default: none).
     ///
-    /// It needs no authentication, and uses TLS if the cluster does.
+    /// It needs no authentication, and speaks both TLS and plain text.
     #[arg(long, value_name = "PORT")]
     pub metrics_port: Option<u16>,
+    /// ConfigMap in which to publish the cluster token's CA.
+    ///
+    /// For a controller whose masters run outside of Kubernetes.
+    #[arg(long, value_name = "NAME")]
+    pub ca_config_map: Option<String>,
     /// The node service.
     #[cfg(target_os = "linux")]
     #[command(flatten)]

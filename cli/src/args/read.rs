@@ -2,7 +2,7 @@
 
 use super::{
     Cli, CliCommand, ClusterArgs, JournalCommand, MasterCommand, NodeCommand, PartitionCommand, SessionCommand,
-    SettledArgs, StoreCommand, TokenCommand, VolumeCommand, groups::with_grouped_help,
+    SettledArgs, StoreCommand, TlsCommand, TokenCommand, VolumeCommand, groups::with_grouped_help,
 };
 use crate::{misuse::Misuse, networking::speak};
 use anyhow::Result;
@@ -124,6 +124,7 @@ impl CliCommand {
                 | MasterCommand::Replace { cluster, .. } => Some(cluster),
             },
             CliCommand::Session(SessionCommand::List { cluster, .. } | SessionCommand::End { cluster, .. })
+            | CliCommand::Tls(TlsCommand::Ca { cluster } | TlsCommand::Require { cluster, .. })
             | CliCommand::Token(
                 TokenCommand::Create { cluster, .. }
                 | TokenCommand::List { cluster, .. }

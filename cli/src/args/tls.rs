@@ -1,12 +1,34 @@
 //! Arguments of `fusefs tls`.
 
+use super::ClusterArgs;
 use clap::Subcommand;
 use std::path::PathBuf;
 
 /// `fusefs tls`.
 #[derive(Debug, Subcommand)]
 pub enum TlsCommand {
-    /// Create a cluster CA and a server certificate.
+    /// Print the CA that verifies the servers.
+    ///
+    /// It is for programs such as curl and Prometheus, which must use the server name `fusefs`.
+    Ca {
+        /// Cluster.
+        #[command(flatten)]
+        cluster: ClusterArgs,
+    },
+    /// Refuse plain text from now on.
+    ///
+    /// An upgraded cluster does that by itself after a week in which no caller has used plain text.
+    Require {
+        /// Cut off callers that still use plain text.
+        #[arg(long)]
+        force: bool,
+        /// Cluster.
+        #[command(flatten)]
+        cluster: ClusterArgs,
+    },
+    /// Create a CA and a server certificate as files.
+    ///
+    /// They take the place of those that are derived from the cluster token.
     Init {
         /// Directory of the cluster token.
         #[arg(default_value = "/etc/fusefs")]

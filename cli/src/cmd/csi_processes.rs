@@ -85,7 +85,8 @@ pub struct Tokens {
 
 impl Tokens {
     fn authorities(&self) -> Option<Vec<u8>> {
-        authorities(self.cluster.as_deref(), self.insecure)
+        let of_token = || crate::networking::spoken().proven_authority().filter(|_| !self.insecure);
+        authorities(self.cluster.as_deref(), self.insecure).or_else(of_token)
     }
 }
 

@@ -84,6 +84,7 @@ pub async fn run(a: DevArgs) -> Result<()> {
         }
     }
     let dir = ClusterDir::open(&data_dir, shape)?;
+    crate::networking::speak(fusefs_wire::Networking::beside(Some(&dir.token_file()), false));
     #[cfg(target_os = "linux")]
     {
         earlier::clear(&a, &dir).await?;
@@ -253,7 +254,12 @@ async fn volume(a: &DevArgs, dir: &ClusterDir, cluster: &ClusterClient, is_resta
     let name = record.name.clone();
     let known = super::store::list(cluster).await?.into_iter().find(|store| store.name == name);
     let record = record.with_coding(&coding::settle(a, dir, cluster, known).await?);
-    cluster.call_within(MasterCall::AddStore(record), READY).await?;
+    let add = |record| cluster.call_within(MasterCall::AddStore(record), READY);
+    // This command has no --whole, and its own mount has the cluster token, which opens everything.
+    if add(record.clone()).await.is_err() {
+        add(record.asking_for_keys(Some(&MountKeys::Whole))).await?;
+        eprintln!("warning: this store cannot confine a mount, so every volume token opens all of it");
+    }
     // The user who runs this command works in the volume: its root directory is theirs.
     let mut labels = Vec::new();
     RootDir { uid: geteuid().as_raw(), gid: getegid().as_raw(), ..RootDir::default() }.add_to(&mut labels);
@@ -313,8 +319,7 @@ fn store(a: &DevArgs, dir: &ClusterDir) -> Result<StoreRecord> {
         }
     };
     let name = if a.s3.is_some() { "s3" } else { "local" };
-    let record = a.sse.apply(StoreRecord { name: name.into(), region: a.s3_region.clone(), ..record })?;
-    Ok(record.asking_for_keys(Some(&MountKeys::Whole))) // its mount has the cluster token, which opens everything
+    a.sse.apply(StoreRecord { name: name.into(), region: a.s3_region.clone(), ..record })
 }
 
 /// Whether a mount with a supervisor lies there. It may be waiting for its cluster, and so would a look at it.

@@ -30,7 +30,7 @@ pub fn sources(given: CredentialSource) -> (CredentialSource, Networking) {
     let proof = given.clone();
     let authorities = move || unpack(&given.present()).1.map(<[u8]>::to_vec);
     let proof = CredentialSource::new(move |_| Bytes::copy_from_slice(unpack(&proof.present()).0));
-    (proof, Networking::trusting(authorities))
+    (proof.clone(), Networking::trusting(proof, authorities))
 }
 
 /// Directory and size of the disk cache that the controller gave a fuse pod, if it did.

@@ -2,6 +2,8 @@
 
 mod backup;
 mod bench;
+#[cfg(all(target_os = "linux", feature = "csi"))]
+mod ca_map;
 mod complete;
 mod context;
 #[cfg(feature = "csi")]
@@ -111,7 +113,7 @@ pub fn run(cli: Cli) -> Result<ExitCode> {
         CliCommand::Doctor(a) => doctor::run(&a).map(done),
         CliCommand::Context(c) => context::run(c).map(done),
         CliCommand::Key(c) => key::run(&c).map(done),
-        CliCommand::Tls(c) => tls::run(c).map(done),
+        CliCommand::Tls(c) => runtime()?.block_on(tls::run(c)).map(done),
         CliCommand::Complete { words } => complete::run(words).map(done),
         CliCommand::Completions { shell } => {
             complete::script(shell);

@@ -71,7 +71,7 @@ pub fn client(a: &PartArgs) -> Result<ExitCode> {
         }
         None => {
             let file = mount.credential_file();
-            (patient_token_source(file), Networking::beside(file, mount.cluster.insecure))
+            (patient_token_source(file), Networking::of_mount(file, mount.cluster.insecure, &a.runtime))
         }
     };
     speak(networking);

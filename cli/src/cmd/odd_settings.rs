@@ -3,7 +3,6 @@
 use crate::misuse::Misuse;
 use anyhow::Error;
 use fusefs_master::SettingsError;
-use fusefs_wire::NetworkingError::PlainText;
 use serde::Serialize;
 
 /// Keys, the unit of their bare numbers, and the least plausible value.
@@ -45,17 +44,14 @@ pub(super) fn warn(settings: &impl Serialize) {
 /// systemd does not restart a server after a [`Misuse`]. An unusable certificate is none, as it may be being renewed.
 pub(super) fn of_master(error: fusefs_master::StartError) -> Error {
     match error {
-        fusefs_master::StartError::Settings(SettingsError::Invalid(text))
-        | fusefs_master::StartError::Networking(PlainText(text)) => Misuse::error(text),
+        fusefs_master::StartError::Settings(SettingsError::Invalid(text)) => Misuse::error(text),
         other => other.into(),
     }
 }
 
 pub(super) fn of_metanode(error: fusefs_metanode::StartError) -> Error {
     match error {
-        fusefs_metanode::StartError::Settings(text) | fusefs_metanode::StartError::Networking(PlainText(text)) => {
-            Misuse::error(text)
-        }
+        fusefs_metanode::StartError::Settings(text) => Misuse::error(text),
         other => other.into(),
     }
 }

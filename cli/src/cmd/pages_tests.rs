@@ -278,6 +278,7 @@ const WITHOUT_ROUTE: &[(&[&str], &str)] = &[
     (&["Access", "Pin", "Report"], "Steps of `fusefs backup` and `fusefs fsck`."),
     (&["StoreAccess", "AttachSession"], "Made by metanodes and clients."),
     (&["Sources", "SourceAccess"], "Steps of `fusefs source` and `fusefs import`, and of reading imported files."),
+    (&["RequireTls"], "`fusefs tls require` is needed at most once."),
     (&["OpenSession", "RenewSession", "CloseSession", "Vouch", "MayReturn", "ConfirmDead"], "Made by mounts."),
     (
         &["AddMounter", "PublishVolume", "UnpublishVolume", "ListPublications", "MountToken", "ProveNode"],
@@ -315,7 +316,8 @@ fn the_page_of_http_is_what_the_code_says() {
          Any master serves any request. Unless the table says otherwise, requests authenticate with the cluster token \
          or an\n[access token](../security.md#access-tokens). Pass it to curl on standard input, because other users \
          can see a command line:\n\n\
-         ```\nsed 's/^/Authorization: Bearer /;q' /etc/fusefs/token | curl -H @- http://10.0.0.1:7000/v1/cluster\n\
+         ```\nsed 's/^/Authorization: Bearer /;q' /etc/fusefs/token |\n  \
+         curl -H @- --cacert <(fusefs tls ca) --connect-to ::10.0.0.1: https://fusefs:7000/v1/cluster\n\
          ```\n\n\
          Bodies under `/v1` are JSON. An error is `{{\"error\": NAME, \"message\": TEXT}}`, with a matching \
          HTTP status.\nAn unknown route gives 404. A wrong method (405) or a malformed query (400) has no JSON body.\
@@ -365,7 +367,7 @@ fn the_page_of_metrics_is_what_the_code_says() {
          with the cluster token.\n\n{}\n\
          ## Metanodes\n\nThe same tokens work. While no master is reachable, a metanode keeps accepting the access \
          tokens that it has already verified.\nThe `volume` label is the volume's number, not its name.\n\n{}\n\
-         ## CSI driver\n\nServed on `--metrics-port`, without authentication. If the cluster uses TLS, the driver \
+         ## CSI driver\n\nServed on `--metrics-port`, without authentication. For https, the driver \
          generates its own certificate:\nuse `curl --insecure`, or `insecure_skip_verify` in Prometheus.\n\n{}\n\
          ## Mounts\n\n\
          Each client process has its own counters. In Kubernetes the node plugin exports those of the mounts on its \

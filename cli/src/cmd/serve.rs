@@ -40,6 +40,7 @@ pub(super) const MASTER_ENV: &[&str] = &[
     "join",
     "metrics_token_file",
     "node_account",
+    "ca_config_map",
     "insecure_stores",
     "partition_bytes",
 ];
@@ -97,11 +98,14 @@ pub async fn master(a: MasterArgs, mut end: EndSignal) -> Result<()> {
     raise_descriptors();
     let components = fusefs_master::ServerComponents { clock: Arc::new(SystemClock), rng: Arc::new(SystemRng) };
     #[cfg(all(target_os = "linux", feature = "csi"))]
-    let account = settings.node_account.clone();
+    let (account, ca_map, token_file) =
+        (settings.node_account.clone(), settings.ca_config_map.clone(), settings.cluster_token_file.clone());
     let start = async {
         let server = fusefs_master::Server::bind(settings, components).await.map_err(odd_settings::of_master)?;
         #[cfg(all(target_os = "linux", feature = "csi"))]
         super::proofs::check_by(&server.core(), &account).await;
+        #[cfg(all(target_os = "linux", feature = "csi"))]
+        tokio::spawn(super::ca_map::keep(ca_map, token_file, server.transition()));
         anyhow::Ok(server)
     };
     let server = tokio::select! {

@@ -86,6 +86,7 @@ pub(super) fn value(info: &ClusterInfo) -> Value {
 pub(super) fn text(info: &ClusterInfo) -> String {
     let notices = info.faults.iter().filter(|f| f.fault.is_notice());
     let (credentials, notices): (Vec<_>, Vec<_>) = notices.partition(|f| f.fault.key == CREDENTIAL);
+    let (plain_text, notices): (Vec<_>, Vec<_>) = notices.into_iter().partition(|f| f.fault.is_of_plain_text());
     let is_build = |f: &&NodeFault| f.fault.key == EARLIER_VERSION && !f.fault.subject.is_empty();
     let (builds, notices): (Vec<_>, Vec<_>) = notices.into_iter().partition(is_build);
     let (of_masters, others): (Vec<_>, Vec<_>) =
@@ -106,11 +107,10 @@ pub(super) fn text(info: &ClusterInfo) -> String {
         info.moves.iter().for_each(|m| moves.row([&format!("{}/{}:", m.volume, m.partition), &show::moving(m)]));
         out += &format!("\nmoves\n{moves}");
     }
-    if !builds.is_empty() {
-        out += &format!("\nother builds\n{}", lines(&builds));
-    }
-    if !credentials.is_empty() {
-        out += &format!("\ncredentials\n{}", lines(&credentials));
+    for (title, notices) in [("other builds", builds), ("credentials", credentials), ("plain text", plain_text)] {
+        if !notices.is_empty() {
+            out += &format!("\n{title}\n{}", lines(&notices));
+        }
     }
     if info.problems.is_empty() {
         out += "\nno problems: every partition has a leader and all its replicas\n";

@@ -140,6 +140,9 @@ fn print_keys(store: &StoreRecord) {
         println!("each mount gets keys that open only the objects of its volume");
     } else if store.signs_urls() {
         println!("each mount gets signed URLs that open only the objects of its volume");
+        if store.signing() == Some(fusefs_types::cluster::MountAccess::Relayed) {
+            println!("uploads pass through the metanodes, as this store obeys unsigned headers; an STS avoids that");
+        }
     } else if store.kind == StoreKind::S3 {
         println!(
             "each mount gets the keys of the whole store; for keys of its volume: fusefs store keys {}",

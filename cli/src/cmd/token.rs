@@ -15,7 +15,6 @@ use fusefs_types::{
     cluster::{AccessSpec, AccessStatus, SessionStatus},
     problems::lasting,
 };
-use std::io::{self, IsTerminal};
 
 pub(super) use fusefs_master::http::token_json as in_list;
 
@@ -73,9 +72,6 @@ pub async fn create(spec: AccessSpec, cluster: &ClusterArgs, output: Output) -> 
         return json(&Done::TokenCreated { token, secret, role, expires_s: claim.expires_s });
     }
     println!("{secret}");
-    if io::stderr().is_terminal() && fusefs_wire::authorities(cluster.token_file.as_deref(), false).is_some() {
-        eprintln!("this cluster uses TLS: its ca.crt must be in the directory of the token file");
-    }
     Ok(())
 }
 

@@ -52,7 +52,6 @@ fn invalid_settings_of_a_server_exit_with_64() {
     };
     for server in ["master", "metanode --master 127.0.0.1:1"] {
         ends(&format!("{server} --listen 0.0.0.0:0"), 64, "a cluster token is required");
-        ends(&format!("{server} --listen 0.0.0.0:0 --token-file token"), 64, "fusefs tls init");
     }
     ends("master --listen 127.0.0.1:0 --peers 127.0.0.1:1,127.0.0.1:2", 64, "is not among the --peers");
     ends("metanode --master 127.0.0.1:1 --config short.toml", 64, "delegation_timeout_ms");

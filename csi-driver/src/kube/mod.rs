@@ -7,6 +7,7 @@
 
 pub mod api;
 pub mod attachments;
+mod ca_map;
 pub mod cache;
 pub mod collect;
 mod counts;
@@ -28,6 +29,7 @@ mod world;
 pub use ::kube::Client;
 pub use api::{ApiError, ApiResult, KubePods, Pods, connect, connect_with, most_pods};
 pub use attachments::{Attachment, Attachments};
+pub use ca_map::CaMap;
 pub use collect::Collector;
 pub use counts::PodCounts;
 pub use election::Election;

@@ -1,5 +1,5 @@
-//! The port of the metrics. Where the cluster speaks TLS, so does this port, with a certificate that the process makes
-//! for itself: the key of the servers has no business on each node.
+//! The port of the metrics. It speaks TLS too, with a certificate that the process makes for itself:
+//! the key of the servers has no business on each node.
 
 use axum::serve::Listener;
 use fusefs_wire::{Networking, Opening, WireStream};

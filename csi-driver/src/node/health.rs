@@ -48,3 +48,9 @@ pub(super) fn health(volume_id: String, problem: Option<MountProblem>) -> Volume
     };
     VolumeHealth { volume_id, health_statuses: problem.map(entry).into_iter().collect() }
 }
+
+pub(super) fn failed_stage(volume_id: String, why: &str) -> VolumeHealth {
+    let status = VolumeHealthErrorType::Inaccessible.into();
+    let entry = VolumeHealthEntry { status, reason: "StageFailed".into(), message: why.into() };
+    VolumeHealth { volume_id, health_statuses: vec![entry] }
+}

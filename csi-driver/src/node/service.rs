@@ -3,7 +3,7 @@
 
 use super::{
     engine::NodeEngine,
-    health,
+    health::{self, MountProblem},
     model::{Capability, PublishRequest, StageRequest, Subdir, VolumeId},
     paths,
 };
@@ -19,7 +19,9 @@ use fusefs_proto::csi::{
     node_service_capability::{Rpc, Type, rpc},
     volume_usage::Unit,
 };
-use std::{collections::HashMap, path::PathBuf, sync::Arc, time::Duration};
+use lru::LruCache;
+use parking_lot::Mutex;
+use std::{collections::HashMap, num::NonZeroUsize, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::timeout};
 use tonic::{Request, Response, Status};
 
@@ -44,18 +46,22 @@ const ANNOUNCE_PATIENCE: Duration = Duration::from_secs(3);
 /// How long it waits for the number of the node's pods. Kubelet asks again only when the plugin starts anew, and cannot
 /// register a node without the API server either.
 const PODS_PATIENCE: Duration = Duration::from_secs(10);
+/// Failed stages that are remembered. Kubelet does not unstage a volume that was never staged.
+const FAILURES_KEPT: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 
 /// The gRPC service. Clones share the node.
 #[derive(Clone)]
 pub struct NodeService {
     node: Arc<NodeEngine>,
     known: Option<watch::Receiver<bool>>,
+    /// Why the last stage of a volume has failed.
+    failures: Arc<Mutex<LruCache<VolumeId, String>>>,
 }
 
 impl NodeService {
     /// Serves `node`.
     pub fn new(node: Arc<NodeEngine>) -> NodeService {
-        NodeService { node, known: None }
+        NodeService { node, known: None, failures: Arc::new(Mutex::new(LruCache::new(FAILURES_KEPT))) }
     }
 
     /// `known` turns true when the masters know the node ([`super::announce`]).
@@ -102,7 +108,15 @@ impl node_server::Node for NodeService {
     ) -> Result<Response<NodeStageVolumeResponse>, Status> {
         let request = stage_request(&request.into_inner()).map_err(refused("NodeStageVolume"))?;
         let volume = request.volume.clone();
-        let work = |node: Arc<NodeEngine>| async move { node.stage(&request).await };
+        let failures = self.failures.clone();
+        let work = |node: Arc<NodeEngine>| async move {
+            let staged = node.stage(&request).await;
+            match &staged {
+                Ok(()) => failures.lock().pop(&request.volume),
+                Err(fault) => failures.lock().put(request.volume, fault.message.clone()),
+            };
+            staged
+        };
         self.exclusively("NodeStageVolume", &volume, work).await?;
         Ok(Response::new(NodeStageVolumeResponse {}))
     }
@@ -119,6 +133,7 @@ impl node_server::Node for NodeService {
         // Without its directory nothing can be mounted there, but a record may still name it.
         let work = |node: Arc<NodeEngine>| async move { node.unstage(&id, &path.unwrap_or(given)).await };
         self.exclusively(what, &volume, work).await?;
+        self.failures.lock().pop(&volume);
         Ok(Response::new(NodeUnstageVolumeResponse {}))
     }
 
@@ -173,8 +188,13 @@ impl node_server::Node for NodeService {
             "" => None,
             path => paths::resolve("volume_publish_path", path).map_err(refused(what))?,
         };
-        let problem = self.node.problem(&volume, target.as_deref()).await.map_err(refused(what))?;
-        Ok(Response::new(NodeGetVolumeHealthResponse { volume_health: Some(health::health(r.volume_id, problem)) }))
+        let problem = self.node.problem(&volume, target.as_deref()).await;
+        // A mount that serves may have been refused a second stage, or have been repaired since.
+        let health = match (problem, self.failures.lock().peek(&volume)) {
+            (Err(_) | Ok(Some(MountProblem::NotMounted)), Some(why)) => health::failed_stage(r.volume_id, why),
+            (problem, _) => health::health(r.volume_id, problem.map_err(refused(what))?),
+        };
+        Ok(Response::new(NodeGetVolumeHealthResponse { volume_health: Some(health) }))
     }
 
     async fn node_expand_volume(

@@ -133,8 +133,10 @@ impl ProcessRuntime {
             out.extend(["--mount-token-file".into(), self.token_file(spec).into_os_string()]);
         } else if let Some(file) = &s.token_file {
             out.extend(["--token-file".into(), file.clone().into_os_string()]);
-            out.extend(s.insecure.then(|| "--insecure".into()));
         }
+        // Otherwise the file with the CA says so, and can take it back.
+        let has_word = own_token && authorities(s.token_file.as_deref(), s.insecure).is_some();
+        out.extend((s.insecure && !has_word).then(|| "--insecure".into()));
         out.extend(["--state-dir".into(), self.journal(spec).into_os_string()]);
         let chosen = spec.options.arguments.iter().any(|a| a.starts_with("--journal-mib="));
         if let Some(mib) = s.journal_mib.filter(|_| !chosen) {

@@ -51,9 +51,9 @@ token:
 
 # Encryption of what servers, CSI driver and mounts say to each other.
 tls:
-  # plain = none: the servers get --insecure, and who listens on the pods' network has tokens and keys. required = TLS alone.
-  # optional = both, to change a running installation: first optional, then required.
-  mode: plain
+  # auto = TLS under a CA that is derived from the token. required = TLS with the certificate files below. optional = those files and
+  # plain text, to change a running installation. plain = none: who listens on the pods' network has tokens and keys.
+  mode: auto
   # A Secret with ca.crt, tls.crt and tls.key, for example from `fusefs tls init`. Empty = the issuer makes one.
   existingSecret: ""
   # cert-manager, which renews the certificates, or helm: the first `helm install` makes them, valid for ten years. Tools that only
@@ -165,7 +165,7 @@ metanodes:
 #   # Server-side encryption of uploads: AES256, aws:kms, aws:kms:dsse or none; empty = as it is. A KMS key implies aws:kms.
 #   sse: ""
 #   sseKey: ""
-#   # Encryption by fusefs: Secrets with a master key in the field `key`, newest first. Needs tls.mode: required. Keep a copy of the
+#   # Encryption by fusefs: Secrets with a master key in the field `key`, newest first. Needs TLS alone. Keep a copy of the
 #   # key elsewhere. Neither this nor compression (zstd) can be turned on or off later.
 #   keySecrets: []
 #   compress: ""
@@ -186,7 +186,7 @@ metanodes:
 #   secretKey: ""
 stores: []
 # Buckets that a StorageClass can import, with the parameter `import: NAME[/PREFIX]`. They are never written to. The fields are those of a
-# store, without encryption and compression. Mounts get these credentials, or read-only ones where an STS gives them.
+# store, without encryption and compression. Mounts get signed URLs, or read-only credentials where an STS gives them.
 # - name: lake
 #   url: s3://my-data
 #   existingSecret: s3-lake
@@ -254,7 +254,7 @@ csi:
   snapshots: auto
   sidecars:
     provisioner:
-      image: {repository: registry.k8s.io/sig-storage/csi-provisioner, tag: v6.3.0, digest: "", pullPolicy: IfNotPresent}
+      image: {repository: registry.k8s.io/sig-storage/csi-provisioner, tag: v6.4.1, digest: "", pullPolicy: IfNotPresent}
       extraArgs: []
       resources: &sidecar {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 256Mi}}
     attacher:
@@ -262,11 +262,11 @@ csi:
       extraArgs: []
       resources: *sidecar
     resizer:
-      image: {repository: registry.k8s.io/sig-storage/csi-resizer, tag: v2.2.0, digest: "", pullPolicy: IfNotPresent}
+      image: {repository: registry.k8s.io/sig-storage/csi-resizer, tag: v2.3.1, digest: "", pullPolicy: IfNotPresent}
       extraArgs: []
       resources: *sidecar
     snapshotter:
-      image: {repository: registry.k8s.io/sig-storage/csi-snapshotter, tag: v8.4.0, digest: "", pullPolicy: IfNotPresent}
+      image: {repository: registry.k8s.io/sig-storage/csi-snapshotter, tag: v8.7.1, digest: "", pullPolicy: IfNotPresent}
       extraArgs: []
       resources: *sidecar
     registrar:
@@ -302,6 +302,8 @@ nodes:
 # they are deleted (OnDelete), never at the same time as the others.
 keeper:
   enabled: true
+  # true = new keeper pods get the present `image`. Otherwise an upgrade leaves their image as it is.
+  upgrade: false
   resources:
     requests: {cpu: 5m, memory: 16Mi}
     limits: {memory: 64Mi}

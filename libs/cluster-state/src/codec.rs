@@ -8,8 +8,8 @@ use fusefs_types::{
     SessionId, StoreId, Token, VolumeId,
     auth::{AccessClaim, AccessRole},
     cluster::{
-        AccessMode, Duty, NodeRecord, ProbeCheck, Publication, PublishSpec, SourceRecord, StoreKind, StoreRecord,
-        StoreSts, VolumeSpec, VolumeState,
+        AccessMode, Duty, MountAccess, NodeRecord, ProbeCheck, Publication, PublishSpec, SourceRecord, StoreKind,
+        StoreRecord, StoreSts, VolumeSpec, VolumeState,
     },
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -227,6 +227,7 @@ pub(crate) use pack_enum;
 
 pack_enum!(StoreKind { 1 => S3, 2 => Dir, 3 => Memory ; });
 pack_enum!(VolumeState { 1 => Creating, 2 => Ready, 3 => Deleting ; });
+pack_enum!(MountAccess { 0 => Keys, 1 => Signed, 2 => Relayed ; });
 pack_enum!(Duty { 1 => Drained, 2 => Leaving ; });
 pack_enum!(AccessRole { 1 => Admin, 2 => Operator, 3 => Volume, 4 => Metrics, 5 => Node ; });
 pack_enum!(AccessMode {

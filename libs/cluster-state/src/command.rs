@@ -288,8 +288,10 @@ pub enum ClusterCommand {
     OpenSessionWith((OpenSession, u64)),
     /// See there.
     ChangeMarkers(crate::markers::MarkerChanges),
-    /// Whether the mounts of a store without an STS get signed URLs, or else its keys.
-    SetSigning((StoreId, bool)),
+    /// What the mounts of a store without an STS get.
+    SetSigning((StoreId, fusefs_types::cluster::MountAccess)),
+    /// Whether servers accept plain text from other machines. A refusal is final.
+    AllowPlainText(bool),
 }
 
 pack_struct!(RemoveStore { store, force });
@@ -358,7 +360,8 @@ pack_enum!(ClusterCommand {
     126 => Source(sources::SourceCommand),
     127 => OpenSessionWith((OpenSession, u64)),
     137 => ChangeMarkers(crate::markers::MarkerChanges),
-    138 => SetSigning((StoreId, bool)),
+    138 => SetSigning((StoreId, fusefs_types::cluster::MountAccess)),
+    139 => AllowPlainText(bool),
 });
 
 impl ClusterCommand {
@@ -389,6 +392,7 @@ impl ClusterCommand {
             ClusterCommand::OpenSessionWith(_) => level::TOKEN_USES,
             ClusterCommand::ChangeMarkers(_) => level::VOLUME_MARKERS,
             ClusterCommand::SetSigning(_) => level::SIGNED_URLS,
+            ClusterCommand::AllowPlainText(_) => level::PLAIN_TEXT,
             ClusterCommand::SetEvictAfter(_)
             | ClusterCommand::ExpireSession(_)
             | ClusterCommand::Source(_)

@@ -18,3 +18,5 @@ pub const DEFAULT_EVICTION: u32 = 16;
 pub const VOLUME_MARKERS: u32 = 16;
 /// From this one on the mounts of a store may get signed URLs in the place of its keys.
 pub const SIGNED_URLS: u32 = 16;
+/// From this one on the masters decide whether the servers of an upgraded cluster still accept plain text.
+pub const PLAIN_TEXT: u32 = 16;

@@ -88,6 +88,8 @@ pub struct ClusterState {
     token_uses: token_uses::TokenUses,
     /// `snapshot.rs` appends them from [`level::VOLUME_MARKERS`] on.
     markers: std::collections::BTreeSet<markers::MarkerPlace>,
+    /// See [`ClusterState::plain_text`]. `snapshot.rs` appends it from [`level::PLAIN_TEXT`] on.
+    plain_text: Option<bool>,
     /// In no snapshot.
     #[doc(hidden)]
     pub injected: ForTests<GrowthBugs>,
@@ -123,7 +125,7 @@ pack_struct!(ClusterState {
     point_notes,
     expired,
     injected,
-} without sources, token_uses, markers);
+} without sources, token_uses, markers, plain_text);
 
 impl Default for ClusterState {
     fn default() -> Self {
@@ -166,6 +168,7 @@ impl ClusterState {
             sources: BTreeMap::new(),
             token_uses: token_uses::TokenUses::default(),
             markers: Default::default(),
+            plain_text: None,
             injected: ForTests::default(),
         }
     }

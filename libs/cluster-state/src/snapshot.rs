@@ -19,7 +19,7 @@ use std::{
 
 const MAGIC: &[u8; 4] = b"FFMS";
 /// [`added_after`] says what the earlier versions lack.
-const VERSION: u8 = 13;
+const VERSION: u8 = 14;
 /// Written below [`level::TOKEN_USES`], while masters of release b7cace5d may have to read it.
 const VERSION_AT_FLOOR: u8 = 12;
 /// A larger body is a damaged length field: a million sessions are about 150 MB.
@@ -70,6 +70,7 @@ impl ClusterState {
         }
         body.extend(codec::pack(&self.token_uses));
         body.extend(codec::pack(&self.markers));
+        body.extend(codec::pack(&self.plain_text));
         (VERSION, body)
     }
 
@@ -137,14 +138,15 @@ pub fn added_after(version: u8) -> Vec<u8> {
         (12, codec::pack(&SourceTables::default())),
         (13, codec::pack(&TokenUses::default())),
         (13, codec::pack(&ClusterState::new().markers)),
+        (14, codec::pack(&None::<bool>)), // whether plain text is allowed
     ];
     additions.into_iter().filter(|(added_by, _)| *added_by > version).flat_map(|(_, bytes)| bytes).collect()
 }
 
 fn unpack(body: &[u8]) -> Option<ClusterState> {
-    let (mut state, ((sources, linked), (uses, markers))): (ClusterState, (SourceTables, _)) =
+    let (mut state, ((sources, linked), (uses, (markers, plain_text)))): (ClusterState, (SourceTables, _)) =
         codec::unpack(body).ok()?;
-    (state.sources, state.token_uses, state.markers) = (sources, uses, markers);
+    (state.sources, state.token_uses, state.markers, state.plain_text) = (sources, uses, markers, plain_text);
     for (family, sources) in linked {
         state.backups.families.get_mut(&family)?.sources = sources;
     }

@@ -148,6 +148,10 @@ impl ClusterState {
     pub fn level(&self) -> u32 {
         self.level
     }
+    /// Whether servers accept plain text from other machines. None: no leading master has needed it so far.
+    pub fn plain_text(&self) -> Option<bool> {
+        self.plain_text
+    }
     /// Moves that are under way, by partition.
     pub fn moves(&self) -> impl Iterator<Item = &Move> {
         self.moves.values()

@@ -10,6 +10,12 @@ use std::{
 /// The mode bit of directories that users share, such as `/tmp`.
 const STICKY: u32 = 0o1000;
 
+/// Whether no server has run in this data directory.
+#[must_use]
+pub fn is_unused(dir: &Path) -> bool {
+    fs::read_dir(dir.join("raft")).map_or(true, |mut entries| entries.next().is_none())
+}
+
 /// Creates the directory if it is missing, and takes all rights from its group and from others.
 ///
 /// A directory that is shared, or that belongs to another user as the root of a Kubernetes volume does, keeps its mode.

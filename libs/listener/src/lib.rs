@@ -16,7 +16,7 @@ mod unknown;
 
 pub use admission::{Admission, CONNECTION_WINDOW, CallServices, Operations, Peers, STREAM_WINDOW};
 pub use audit::{Audit, AuditEntry, AuditedCall, is_by_hand};
-pub use data_dir::make_private;
+pub use data_dir::{is_unused, make_private};
 pub use health::{gets_on, progress};
 pub use listen::{Connections, connections};
 pub use networking_files::watch_networking;

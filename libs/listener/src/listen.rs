@@ -76,6 +76,12 @@ pub struct Connections {
     beat: tokio::task::JoinHandle<()>,
 }
 
+impl Connections {
+    pub(crate) fn networking(&self) -> &Networking {
+        &self.networking
+    }
+}
+
 impl Stream for Connections {
     type Item = io::Result<WireStream>;
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, File},
-    net::TcpListener,
+    net::{Ipv4Addr, TcpListener},
     ops::Range,
     os::unix::fs::{OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
@@ -39,6 +39,8 @@ struct ClusterRecord {
 pub struct ClusterDir {
     root: PathBuf,
     record: ClusterRecord,
+    /// Where its servers listen: loopback, except in tests of what crosses a network.
+    pub host: Ipv4Addr,
     _lock: nix::fcntl::Flock<File>,
 }
 
@@ -84,7 +86,7 @@ impl ClusterDir {
             }
             create(&root, shape)?
         };
-        Ok(ClusterDir { root, record, _lock: lock })
+        Ok(ClusterDir { root, record, host: Ipv4Addr::LOCALHOST, _lock: lock })
     }
 
     /// Root of the directory.
@@ -117,11 +119,11 @@ impl ClusterDir {
     }
     /// Address of every master.
     pub fn master_addrs(&self) -> Vec<String> {
-        self.record.master_ports.iter().map(|p| format!("127.0.0.1:{p}")).collect()
+        self.record.master_ports.iter().map(|p| format!("{}:{p}", self.host)).collect()
     }
     /// Address of every metanode.
     pub fn metanode_addrs(&self) -> Vec<String> {
-        self.record.metanode_ports.iter().map(|p| format!("127.0.0.1:{p}")).collect()
+        self.record.metanode_ports.iter().map(|p| format!("{}:{p}", self.host)).collect()
     }
 }
 

@@ -24,7 +24,7 @@ use fusefs_types::{
     txn::{PartReply, TxnMessage},
     write_behind::{WriteBehindBatch, WriteBehindReply},
 };
-use fusefs_wire::{HttpGet, MissingCa, Networking, TlsFault, TlsFaultKind, http_get};
+use fusefs_wire::{HttpGet, MissingCa, Networking, OtherToken, TlsFault, TlsFaultKind, http_get};
 use futures::StreamExt;
 use parking_lot::RwLock;
 use prost::Message;
@@ -44,6 +44,8 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// It is given up when the probe gets no reply for so long.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for the connection of relayed uploads, whose probes wait behind megabytes.
+const UPLOADS_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Events queued towards a metanode.
 const EVENTS_QUEUE: usize = 64;
 /// Flow-control windows: a full message never waits for a window update.
@@ -53,11 +55,13 @@ const CONNECTION_WINDOW: u32 = 2 * STREAM_WINDOW;
 /// At most so many addresses have a connection. A full pool starts over, which is rare: servers seldom move.
 const POOL_MAX: usize = 1024;
 
-/// Both clients of one address share a connection.
+/// The clients of one address.
 #[derive(Clone)]
 struct Clients {
     metanode: MetanodeClient<Channel>,
     master: MasterClient<Channel>,
+    /// It has a connection of its own, which only the first upload opens, so that no operation waits behind them.
+    uploads: MetanodeClient<Channel>,
 }
 
 /// The production transport. Cheap calls: no task of its own stands between caller and connection.
@@ -159,8 +163,11 @@ fn connect(addr: &str, networking: &Networking) -> Result<Clients, CallError> {
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW);
     let channel = endpoint.connect_with_connector_lazy(networking.connector(CONNECT_TIMEOUT));
+    let uploads = endpoint.keep_alive_timeout(UPLOADS_KEEPALIVE_TIMEOUT).keep_alive_while_idle(false);
+    let uploads = uploads.connect_with_connector_lazy(networking.connector(CONNECT_TIMEOUT));
     let max = limits::GRPC_MESSAGE_BYTES_MAX;
     Ok(Clients {
+        uploads: MetanodeClient::new(uploads).max_encoding_message_size(max),
         metanode: MetanodeClient::new(channel.clone()).max_decoding_message_size(max).max_encoding_message_size(max),
         master: MasterClient::new(channel).max_decoding_message_size(max).max_encoding_message_size(max),
     })
@@ -184,7 +191,7 @@ fn cause(status: &Status) -> Option<Cause> {
     std::iter::successors(status.source(), |&error| error.source()).find_map(|error| match error.downcast_ref() {
         Some(TlsFault { kind: TlsFaultKind::Expired, .. }) => Some(Cause::ExpiredCertificate),
         Some(_) => Some(Cause::Certificate),
-        None => error.is::<MissingCa>().then_some(Cause::Certificate),
+        None => (error.is::<MissingCa>() || error.is::<OtherToken>()).then_some(Cause::Certificate),
     })
 }
 
@@ -207,15 +214,15 @@ fn unsent(status: &Status) -> bool {
     false
 }
 
-/// A process that was started without the cluster's CA has no reason to try again.
-fn missing_ca(status: &Status) -> Option<MasterRefusal> {
-    let mut causes = std::iter::successors(status.source(), |&cause| cause.source());
-    let missing = causes.find_map(|cause| cause.downcast_ref::<MissingCa>()).filter(|missing| !missing.is_new)?;
-    Some(MasterRefusal {
-        error: FsError::Unauthenticated,
-        message: missing.to_string(),
-        leader: None,
-        cause: Some(Cause::Certificate),
+/// A process that has never been able to verify a server has no reason to try again.
+fn unverified(status: &Status) -> Option<MasterRefusal> {
+    std::iter::successors(status.source(), |&error| error.source()).find_map(|error| {
+        let cause = match (error.downcast_ref(), error.downcast_ref()) {
+            (Some(MissingCa { is_new: false }), _) => Some(Cause::Certificate),
+            (_, Some(OtherToken { is_new: false, .. })) => None,
+            _ => return None,
+        };
+        Some(MasterRefusal { error: FsError::Unauthenticated, message: error.to_string(), leader: None, cause })
     })
 }
 
@@ -260,10 +267,12 @@ impl Transport for GrpcTransport {
         read: &Read,
     ) -> Result<Reply<ReadReply>, CallError> {
         let request = || ops::read_request(&envelope, partition, read);
-        if let Some(response) = self.ask(addr, &envelope, framed::READ, request).await {
+        let is_upload = matches!(read, Read::Sign { asked } if asked.upload.is_some());
+        if !is_upload && let Some(response) = self.ask(addr, &envelope, framed::READ, request).await {
             return ops::from_read_response(response?).map_err(undecodable);
         }
-        let mut client = self.clients(addr)?.metanode;
+        let mut client =
+            self.clients(addr).map(|clients| if is_upload { clients.uploads } else { clients.metanode })?;
         let reply = client.read(proved::request(&envelope, request())).await.map_err(op_failed)?;
         ops::from_read_response(reply.into_inner()).map_err(undecodable)
     }
@@ -309,7 +318,7 @@ impl Transport for GrpcTransport {
         let request = proved::request(&envelope, master_convert::request(&envelope, call, 0));
         let reply = match master_convert::ask(&mut client, request, call.is(CallKind::Long)).await {
             Ok(reply) => reply,
-            Err(status) => return missing_ca(&status).map(Err).ok_or_else(|| failed(status)),
+            Err(status) => return unverified(&status).map(Err).ok_or_else(|| failed(status)),
         };
         self.learn_masters(&reply);
         master_convert::from_response(reply).map_err(undecodable)

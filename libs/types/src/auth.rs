@@ -7,6 +7,7 @@
 //! lease.
 
 mod access;
+mod derived;
 mod known;
 mod limits;
 mod mount;
@@ -14,6 +15,7 @@ mod proof;
 mod source;
 
 pub use access::{AccessClaim, AccessRole, access_words};
+pub use derived::{claim_of, is_service_account_token};
 pub use known::{ClusterTokens, instead_of, read_tokens};
 pub use limits::SessionLimits;
 pub use mount::{MountClaim, mount_expiry};

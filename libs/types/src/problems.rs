@@ -48,6 +48,10 @@ pub const NOT_PACKED: &str = "not-packed";
 pub const JOB: &str = "job";
 /// Key: a credential needs an operator's attention, and nothing fails for it yet.
 pub const CREDENTIAL: &str = "credential";
+/// Key: a server still accepts plain text from other machines. The subject names a caller that uses it, or is empty.
+pub const PLAIN_TEXT: &str = "plain-text";
+/// Key: a server accepts plain text from other machines because its operator has allowed that.
+pub const INSECURE: &str = "insecure";
 /// Key of the last entry of a list that could not hold all faults.
 const MORE: &str = "more";
 
@@ -107,7 +111,13 @@ impl Fault {
     }
     /// Whether it is worth knowing and no problem: `fusefs status` shows it, and its exit code does not tell of it.
     pub fn is_notice(&self) -> bool {
-        [EARLIER_VERSION, WISH, LITTLE_ROOM, CREDENTIAL, SHARED_MEMORY].contains(&self.key.as_str())
+        [EARLIER_VERSION, WISH, LITTLE_ROOM, CREDENTIAL, SHARED_MEMORY, PLAIN_TEXT, INSECURE]
+            .contains(&self.key.as_str())
+    }
+    /// Whether it is about plain text. Masters of release b7cace5d would take that for a problem, and a rolling upgrade
+    /// waits until there is none.
+    pub fn is_of_plain_text(&self) -> bool {
+        [PLAIN_TEXT, INSECURE].contains(&self.key.as_str())
     }
     /// Cuts what came from outside to the limits of this module.
     pub fn cut(mut self) -> Fault {

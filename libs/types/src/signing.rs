@@ -1,5 +1,10 @@
 //! Requests to a bucket that a mount has signed by a metanode, and which of them it may make (PROTOCOL 108).
 
+use crate::StoreFault;
+use bytes::Bytes;
+
+/// Bytes of all texts of one request, at most. A key has up to 1 KiB.
+const TEXT_BYTES_MAX: usize = 16 << 10;
 /// Parameters or headers of one request, at most.
 pub const PAIRS_MAX: usize = 8;
 
@@ -80,6 +85,32 @@ pub struct SignRequest {
     pub was_refused: bool,
     /// The request.
     pub request: StoreRequest,
+    /// The metanode is to make this upload itself, with its own headers.
+    pub upload: Option<RelayedUpload>,
+}
+
+/// An object that a metanode uploads for a mount.
+#[derive(Clone, PartialEq, Eq)]
+pub struct RelayedUpload {
+    /// Its bytes.
+    pub body: Bytes,
+    /// It must not replace another one.
+    pub if_absent: bool,
+}
+
+impl std::fmt::Debug for RelayedUpload {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "RelayedUpload({} bytes)", self.body.len())
+    }
+}
+
+/// How the store has replied to such an upload.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RelayOutcome {
+    /// How and why it has failed.
+    pub failure: Option<(StoreFault, String)>,
+    /// It was sent twice, so a copy may still arrive.
+    pub was_repeated: bool,
 }
 
 impl StoreRequest {
@@ -101,7 +132,9 @@ impl StoreRequest {
         } else {
             is_below(&self.key)
         };
-        is_inside && only(&self.query, parameters) && only(&self.headers, headers)
+        let pairs = self.query.iter().chain(&self.headers).map(|(_, value)| value.len());
+        let is_short = self.key.len() + pairs.sum::<usize>() <= TEXT_BYTES_MAX;
+        is_short && is_inside && only(&self.query, parameters) && only(&self.headers, headers)
     }
 }
 
@@ -143,6 +176,7 @@ mod tests {
         assert!(!allows(Put, "volume-1/a", &[], &["x-amz-copy-source"]) && !allows(Put, "volume-1/a", &[], &["host"]));
         assert!(!allows(Put, "volume-1/a", &[("acl", "")], &[]));
         assert!(allows(Get, "volume-1/a", &[("versionId", "1")], &[]));
+        assert!(!allows(Get, "volume-1/a", &[("versionId", &"1".repeat(TEXT_BYTES_MAX))], &[]));
         assert!(!allows(Delete, "volume-1/a", &[("versionId", "1")], &[]), "versions protect against a mount");
     }
 }

@@ -23,7 +23,7 @@ const CLOCKS: Duration = Duration::from_secs(24 * 3600);
 /// Ends each certificate in a file.
 const END: &str = "-----END CERTIFICATE-----";
 const SECRET: u32 = 0o600;
-const PUBLIC: u32 = 0o644;
+pub(crate) const PUBLIC: u32 = 0o644;
 
 /// Why no certificate was made.
 #[derive(Debug, thiserror::Error)]
@@ -139,7 +139,7 @@ fn named(name: &str, days: u64, hosts: Vec<String>) -> Result<CertificateParams,
 }
 
 /// Whole or not at all: servers may read the file at any moment.
-fn write(file: &Path, text: &str, mode: u32) -> Result<(), AuthorityError> {
+pub(crate) fn write(file: &Path, text: &str, mode: u32) -> Result<(), AuthorityError> {
     let fresh = file.with_extension("new");
     let written = || {
         let _ = fs::remove_file(&fresh); // of a command that was killed

@@ -1,16 +1,29 @@
 //! Connections that this process makes.
 
-use crate::{CA_FILE, Networking, TlsFault, TlsFaultKind, WireStream, files::server_name, resolver::NameResolver};
+use crate::{
+    CA_FILE, MissingCa, Networking, SERVER_NAME, TlsFault, TlsFaultKind, WireStream, bootstrap,
+    files::{Trust, client},
+    networking::PlainText,
+    resolver::NameResolver,
+    token_ca::TOKEN_SERVER_NAME,
+    token_trust::Anchor,
+};
+use fusefs_types::auth::claim_of;
 use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
 use std::{
     io::{Error, ErrorKind},
+    net::SocketAddr,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
-use tokio::net::TcpStream;
-use tokio_rustls::{TlsConnector, rustls};
+use tokio::{net::TcpStream, time::timeout};
+use tokio_rustls::{
+    TlsConnector,
+    client::TlsStream,
+    rustls::{self, AlertDescription, ClientConfig, pki_types::ServerName},
+};
 use tonic::codegen::{Service, StdError, http::Uri};
 
 /// How long a server may take to show its certificate. It may be busy.
@@ -39,8 +52,15 @@ impl Networking {
     /// As those of a [`Connector`].
     pub async fn connect(&self, to: &str, patience: Duration) -> Result<WireStream, Error> {
         let uri: Uri = format!("http://{to}").parse().map_err(Error::other)?;
-        let stream = dial(self.clone(), self.connector(patience).tcp, uri).await.map_err(Error::other)?;
+        let stream = self.connector(patience).call(uri).await.map_err(Error::other)?;
         Ok(stream.into_inner())
+    }
+
+    /// Whether the server at `HOST:PORT` presents other programs a certificate that the CAs in `pem` do not cover.
+    pub async fn presents_another(&self, to: &str, pem: &[u8], patience: Duration) -> bool {
+        let (Ok(to), Ok(trust)) = (format!("http://{to}").parse(), client(pem)) else { return false };
+        let mut dial = Dial { networking: self.clone(), tcp: self.connector(patience).tcp, to };
+        matches!(dial.encrypt(trust.config, SERVER_NAME).await, Err(Unshaken::Untrusted(_)))
     }
 }
 
@@ -54,71 +74,162 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, to: Uri) -> Self::Future {
-        Box::pin(dial(self.networking.clone(), self.tcp.clone(), to))
+        let dial = Dial { networking: self.networking.clone(), tcp: self.tcp.clone(), to };
+        Box::pin(async move { dial.run().await.map(TokioIo::new) })
     }
 }
 
-async fn dial(
+/// Why a TLS handshake has given no connection.
+enum Unshaken {
+    /// The server at this address replies as one that takes the handshake for a request.
+    NoTls(SocketAddr, Error),
+    /// It has not proved to be a server of this cluster.
+    Untrusted(StdError),
+    Failed(StdError),
+}
+
+/// The making of one connection, which may take several attempts.
+struct Dial {
     networking: Networking,
-    mut tcp: HttpConnector<NameResolver>,
+    tcp: HttpConnector<NameResolver>,
     to: Uri,
-) -> Result<TokioIo<WireStream>, StdError> {
-    let mut stream = tcp.call(to.clone()).await?.into_inner();
-    let known = networking.clone();
-    // Its source may be slow: a disk, or another process that hands the certificates over.
-    let trust = match tokio::task::spawn_blocking(move || known.0.trusted.get()).await? {
-        (Some(trust), _) => trust,
-        // The files were there from the start, and have never been of use.
-        (None, Some(wrong)) if !networking.0.dials_plain => return Err(wrong.into()),
-        (None, _) => {
-            if let Some(check) = networking.0.check.as_ref().filter(|check| check.is_due()) {
-                check.run(stream).await?;
-                stream = tcp.call(to).await?.into_inner();
+}
+
+impl Dial {
+    async fn run(mut self) -> Result<WireStream, StdError> {
+        let state = self.networking.0.clone();
+        let known = state.clone();
+        // Their sources may be slow: a disk, or another process that hands the certificates over.
+        let read = move || (known.trusted.get(), known.by_token.anchors());
+        let ((files, wrong), anchors) = tokio::task::spawn_blocking(read).await?;
+        let anchors = anchors?;
+        let shaken = match (&files, wrong) {
+            (Some(trust), _) => self.by_files(trust, anchors).await,
+            // The files were there from the start, and have never been of use.
+            (None, Some(wrong)) if state.dials_plain == PlainText::Refused => return Err(wrong.into()),
+            (None, _) if state.prefers_plain || anchors.is_empty() => {
+                match self.checked_plain(!anchors.is_empty()).await {
+                    Err(error) if error.is::<MissingCa>() && !anchors.is_empty() => self.by_token(anchors).await,
+                    plain => return plain,
+                }
             }
-            return plain(&networking, stream).await;
+            (None, _) => self.by_token(anchors).await,
+        };
+        let plain_too = files.is_some_and(|trust| trust.plain_too);
+        match shaken {
+            Ok(tls) => Ok(WireStream::Tls(Box::new(tls.into()))),
+            Err(Unshaken::NoTls(server, _)) if plain_too || state.allows(state.dials_plain, server) => {
+                let stream = self.tcp().await?;
+                self.plain(stream).await
+            }
+            Err(Unshaken::NoTls(_, error)) if error.kind() == ErrorKind::UnexpectedEof => Err(failed(&error)),
+            Err(Unshaken::NoTls(..)) => Err(TlsFault::from(NO_TLS.to_owned()).into()),
+            Err(Unshaken::Untrusted(error) | Unshaken::Failed(error)) => Err(error),
         }
-    };
-    match encrypt(trust.config.clone(), stream).await {
-        Ok(stream) => Ok(TokioIo::new(stream)),
-        Err(e) if (networking.0.dials_plain || trust.plain_too) && speaks_no_tls(&e) => {
-            plain(&networking, tcp.call(to).await?.into_inner()).await
+    }
+
+    async fn tcp(&mut self) -> Result<TcpStream, StdError> {
+        Ok(self.tcp.call(self.to.clone()).await?.into_inner())
+    }
+
+    /// For a process that does not try TLS first.
+    async fn checked_plain(&mut self, has_choice: bool) -> Result<WireStream, StdError> {
+        let (state, mut stream) = (self.networking.0.clone(), self.tcp().await?);
+        if !state.prefers_plain && !state.allows(state.dials_plain, stream.peer_addr()?) {
+            return Err(MissingCa { is_new: true }.into());
         }
-        Err(e) => Err(explained(&e)),
+        if let Some(check) = state.check.as_ref().filter(|check| check.is_due()) {
+            check.run(stream, has_choice).await?;
+            stream = self.tcp().await?;
+        }
+        self.plain(stream).await
+    }
+
+    async fn plain(&self, stream: TcpStream) -> Result<WireStream, StdError> {
+        self.networking.0.server_users.check(&stream).await?;
+        Ok(WireStream::Plain(stream))
+    }
+
+    /// Files come to one machine after the other. So the server may have some that `trust` does not cover, if that is
+    /// the token's CA, or it may have none yet.
+    async fn by_files(&mut self, trust: &Trust, anchors: Vec<Anchor>) -> Result<TlsStream<TcpStream>, Unshaken> {
+        let refusal = match self.encrypt(trust.config.clone(), SERVER_NAME).await {
+            Err(refusal @ Unshaken::Untrusted(_)) => refusal,
+            shaken => return shaken,
+        };
+        match self.encrypt(trust.config.clone(), TOKEN_SERVER_NAME).await {
+            Err(_) if self.networking.0.trusts_token => self.by_token(anchors).await,
+            shaken => shaken,
+        }
+        .map_err(|_| refusal)
+    }
+
+    async fn by_token(&mut self, anchors: Vec<Anchor>) -> Result<TlsStream<TcpStream>, Unshaken> {
+        let state = self.networking.0.clone();
+        let first = anchors.first().map(|anchor| anchor.token.clone()).unwrap_or_default();
+        for Anchor { token, trust } in anchors {
+            let trust = if trust.is_some() { trust } else { self.bootstrap(&token).await? };
+            let Some(trust) = trust else { continue };
+            let tls = match self.encrypt(trust.config.clone(), TOKEN_SERVER_NAME).await {
+                Err(Unshaken::Untrusted(_)) => continue,
+                shaken => shaken?,
+            };
+            state.by_token.note_proven(Anchor { token, trust: Some(trust) });
+            if let Some(issued) = &state.issued {
+                issued.learn_from(tls.get_ref().1.peer_certificates().unwrap_or_default());
+            }
+            return Ok(tls);
+        }
+        let server = self.to.authority().map(ToString::to_string).unwrap_or_default();
+        Err(Unshaken::Untrusted(state.by_token.refusal(server, &first).into()))
+    }
+
+    /// None: the server does not prove that it knows the token.
+    async fn bootstrap(&mut self, token: &[u8]) -> Result<Option<Arc<Trust>>, Unshaken> {
+        let config = bootstrap::unverified().map_err(|e| Unshaken::Failed(e.into()))?;
+        let tls = match self.encrypt(config, TOKEN_SERVER_NAME).await {
+            Err(Unshaken::Untrusted(_)) => return Ok(None),
+            shaken => shaken?,
+        };
+        let asked = timeout(HANDSHAKE_MAX, bootstrap::ask(tls, token, claim_of(token).unwrap_or_default())).await;
+        let ca = asked.unwrap_or_else(|_| Err(late())).map_err(|e| Unshaken::Failed(failed(&e)))?;
+        ca.map(|pem| client(&pem).map(Arc::new)).transpose().map_err(|e| Unshaken::Failed(e.into()))
+    }
+
+    async fn encrypt(
+        &mut self,
+        config: Arc<ClientConfig>,
+        name: &'static str,
+    ) -> Result<TlsStream<TcpStream>, Unshaken> {
+        let name = ServerName::try_from(name).map_err(|e| Unshaken::Failed(e.into()))?;
+        let stream = self.tcp().await.map_err(Unshaken::Failed)?;
+        let server = stream.peer_addr().map_err(|e| Unshaken::Failed(e.into()))?;
+        let shaken = timeout(HANDSHAKE_MAX, TlsConnector::from(config).connect(name, stream)).await;
+        shaken.unwrap_or_else(|_| Err(late())).map_err(|error| classify(server, error))
     }
 }
 
-async fn plain(networking: &Networking, stream: TcpStream) -> Result<TokioIo<WireStream>, StdError> {
-    networking.0.server_users.check(&stream).await?;
-    Ok(TokioIo::new(WireStream::Plain(stream)))
+const NO_TLS: &str = "the server speaks no TLS, so no token was sent: upgrade it, or allow plain text with --insecure";
+
+fn late() -> Error {
+    Error::new(ErrorKind::TimedOut, "the server does not show its certificate")
 }
 
-async fn encrypt(config: Arc<rustls::ClientConfig>, stream: TcpStream) -> Result<WireStream, Error> {
-    let name = server_name().map_err(Error::other)?;
-    let shaken = tokio::time::timeout(HANDSHAKE_MAX, TlsConnector::from(config).connect(name, stream)).await;
-    let tls = shaken.map_err(|_| Error::new(ErrorKind::TimedOut, "the server does not show its certificate"))??;
-    Ok(WireStream::Tls(Box::new(tls.into())))
+fn failed(error: &Error) -> StdError {
+    Error::new(error.kind(), format!("TLS: {error}")).into()
 }
 
-fn reason(e: &Error) -> Option<&rustls::Error> {
-    e.get_ref()?.downcast_ref()
-}
-
-/// Whether this is the response of a server that reads the beginning of TLS as a request.
-fn speaks_no_tls(e: &Error) -> bool {
-    matches!(reason(e), Some(rustls::Error::InvalidMessage(_))) || e.kind() == ErrorKind::UnexpectedEof
-}
-
-/// What users can do about it.
-fn explained(e: &Error) -> StdError {
-    match reason(e) {
+fn classify(server: SocketAddr, error: Error) -> Unshaken {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(why)) => {
             let text = format!("the server's certificate is not valid under {CA_FILE} beside the token file: {why}");
-            TlsFault { kind: TlsFaultKind::of(why), text }.into()
+            Unshaken::Untrusted(TlsFault { kind: TlsFaultKind::of(why), text }.into())
         }
-        Some(rustls::Error::InvalidMessage(_)) => TlsFault::from(format!(
-            "the server speaks no TLS, and {CA_FILE} beside the cluster token asks for it; allow: --insecure"
-        ))
-        .into(),
-        _ => Error::new(e.kind(), format!("TLS: {e}")).into(),
+        Some(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
+            Unshaken::Untrusted(error.into())
+        }
+        Some(rustls::Error::InvalidMessage(_)) => Unshaken::NoTls(server, error),
+        _ if error.kind() == ErrorKind::UnexpectedEof => Unshaken::NoTls(server, error),
+        _ => Unshaken::Failed(failed(&error)),
     }
 }

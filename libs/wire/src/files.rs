@@ -12,7 +12,7 @@ use std::{
 use tokio::time::Instant;
 use tokio_rustls::rustls::{
     CertificateError, ClientConfig, Error, RootCertStore, ServerConfig,
-    client::{WebPkiServerVerifier, danger::ServerCertVerifier},
+    client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier},
     crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
     version::TLS13,
@@ -23,7 +23,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Longest file that is read. The node plugin hands the authorities to each mount, and the masters those of a store.
 pub(crate) const FILE_BYTES_MAX: u64 = 32 << 10;
 /// First line of authorities that a mount is handed while servers may speak plain text. Readers of PEM skip it.
-pub(crate) const PLAIN_TOO: &[u8] = b"plain text, too\n";
+pub const PLAIN_TOO: &[u8] = b"plain text, too\n";
 /// A server says so this long before its certificate ends.
 const ENDS_SOON: Duration = Duration::from_secs(14 * 24 * 3600);
 
@@ -160,7 +160,7 @@ pub(crate) fn own_made(made: [String; 3]) -> Followed<Identity> {
     Followed::new(move || Some(texts.clone()), identity)
 }
 
-fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
@@ -188,19 +188,22 @@ pub(crate) struct Trust {
     pub(crate) config: Arc<ClientConfig>,
     /// See [`PLAIN_TOO`].
     pub(crate) plain_too: bool,
+    pub(crate) pem: Vec<u8>,
 }
 
-fn client(authorities: &[u8]) -> Result<Trust, TlsFault> {
+pub(crate) fn client(authorities: &[u8]) -> Result<Trust, TlsFault> {
     let roots = roots(authorities).map_err(|e| unusable(CA_FILE, e))?;
     let begun = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
     let begun = begun.map_err(|e| e.to_string())?;
     let mut config = begun.with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
-    Ok(Trust { config: Arc::new(config), plain_too: authorities.starts_with(PLAIN_TOO) })
+    // All servers have one name, so a ticket would nearly always go to the wrong one.
+    config.resumption = Resumption::disabled();
+    Ok(Trust { config: Arc::new(config), plain_too: authorities.starts_with(PLAIN_TOO), pem: authorities.to_vec() })
 }
 
 /// The name that clients look for.
-pub(crate) fn server_name() -> Result<ServerName<'static>, String> {
+fn server_name() -> Result<ServerName<'static>, String> {
     ServerName::try_from(SERVER_NAME).map_err(|e| e.to_string())
 }
 
@@ -215,13 +218,24 @@ fn identity(texts: &[Vec<u8>]) -> Result<Identity, TlsFault> {
     let [chain, key, authorities] = texts else { return Err("three files are needed".to_owned().into()) };
     let chain = certificates(chain).map_err(|e| unusable(CERTIFICATE_FILE, e))?;
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| unusable(KEY_FILE, "no key can be read from it"))?;
+    identity_of(chain, key, authorities, &[])
+}
+
+/// `protocols`: those that the server offers besides HTTP.
+pub(crate) fn identity_of(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    authorities: &[u8],
+    protocols: &[&[u8]],
+) -> Result<Identity, TlsFault> {
     let roots = roots(authorities).map_err(|e| unusable(CA_FILE, e))?;
     let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider());
     let verifier = verifier.build().map_err(|e| unusable(CA_FILE, e))?;
     let begun = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
     let begun = begun.map_err(|e| e.to_string())?.with_no_client_auth();
     let mut config = begun.with_single_cert(chain.clone(), key).map_err(|e| unusable(CERTIFICATE_FILE, e))?;
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    config.alpn_protocols = [&b"h2"[..], b"http/1.1"].iter().chain(protocols).map(|name| name.to_vec()).collect();
+    config.send_tls13_tickets = 0;
     let identity = Identity { config: Arc::new(config), chain, verifier };
     // Clients would refuse it, too; the one before may still be good.
     identity.holds_at(UnixTime::now()).map_err(|e| match e {
@@ -246,6 +260,12 @@ impl Identity {
         let Some((own, others)) = self.chain.split_first() else { return Err(Error::NoCertificatesPresented) };
         let name = server_name().map_err(Error::General)?;
         self.verifier.verify_server_cert(own, others, &name, &[], at).map(drop)
+    }
+
+    /// Whether the CA of this certificate has signed `other` too.
+    pub(crate) fn has_issuer_of(&self, other: &CertificateDer<'_>) -> bool {
+        server_name()
+            .is_ok_and(|name| self.verifier.verify_server_cert(other, &[], &name, &[], UnixTime::now()).is_ok())
     }
 
     pub(crate) fn ends_soon(&self) -> Option<String> {

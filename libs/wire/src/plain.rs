@@ -10,14 +10,16 @@ use tokio::{
 };
 use tonic::codegen::StdError;
 
+/// How the query begins if the client could use TLS too. Servers that only tolerate plain text refuse it.
+pub(crate) const PREFERENCE: &str = "GET /?plain";
 /// One reply covers all connections of this time.
 const VALID_FOR: Duration = Duration::from_secs(10);
 /// How long a server may take to reply, and how long a connection waits for that if the last reply was plain text.
 const PATIENCE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_millis(300));
 
-/// The server requires TLS, and this process has no CA.
+/// The server requires TLS, and this process has neither a CA nor a token that leads to one.
 #[derive(Debug, thiserror::Error)]
-#[error("the cluster requires TLS: put its {CA_FILE} into the directory of the token file (--token-file)")]
+#[error("TLS is required: give a token of the cluster (--token-file), or put its {CA_FILE} beside the token file")]
 pub struct MissingCa {
     /// The cluster has gone over to TLS while this process ran, so the file may be on its way.
     pub is_new: bool,
@@ -43,10 +45,10 @@ impl PlainCheck {
     }
 
     /// Uses up a connection.
-    pub(crate) async fn run(&self, stream: TcpStream) -> Result<(), StdError> {
+    pub(crate) async fn run(&self, stream: TcpStream, has_choice: bool) -> Result<(), StdError> {
         let was_plain = matches!(*self.0.lock(), PortReply::Plain(_));
         // A task of its own, so that a late refusal still stops the next connection.
-        let asked = tokio::spawn(ask(self.0.clone(), stream));
+        let asked = tokio::spawn(ask(self.0.clone(), stream, has_choice));
         if !was_plain {
             return asked.await?;
         }
@@ -59,8 +61,9 @@ impl PlainCheck {
 }
 
 /// Servers of every release refuse a request in plain text with the status 426.
-async fn ask(last: Arc<Mutex<PortReply>>, stream: TcpStream) -> Result<(), StdError> {
-    let get = HttpGet { host: crate::SERVER_NAME, path: "/", bearer: None, body_bytes_max: 4096, time_max: PATIENCE.0 };
+async fn ask(last: Arc<Mutex<PortReply>>, stream: TcpStream, has_choice: bool) -> Result<(), StdError> {
+    let path = if has_choice { PREFERENCE.trim_start_matches("GET ") } else { "/" };
+    let get = HttpGet { host: crate::SERVER_NAME, path, bearer: None, body_bytes_max: 4096, time_max: PATIENCE.0 };
     match http_get(stream, get).await {
         Ok(response) if response.status() == StatusCode::UPGRADE_REQUIRED => {
             let mut last = last.lock();

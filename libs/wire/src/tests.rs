@@ -1,6 +1,10 @@
+mod tokens;
+mod transition;
+
 use super::*;
-use crate::files::{own_in, trusted_in};
-use std::{fs, net::SocketAddr, path::PathBuf, time::Duration};
+use crate::files::own_in;
+use fusefs_types::auth::ClusterTokens;
+use std::{fs, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -8,6 +12,19 @@ use tokio::{
 use tonic::codegen::{Service, StdError, http::Uri};
 
 const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The networking of a new server.
+fn server(token_file: &Path, tokens: &ClusterTokens, bound: &str) -> Result<Networking, TlsFault> {
+    let (bound, data_dir) = (bound.parse().unwrap(), token_file.parent().unwrap());
+    Networking::of_server(&ServerPort {
+        bound,
+        token_file: Some(token_file),
+        tokens,
+        insecure: false,
+        data_dir,
+        is_new: true,
+    })
+}
 
 /// A directory with a token, and with what the role has of the authority in `from`.
 fn machine(from: &Path, files: &[&str]) -> (tempfile::TempDir, PathBuf) {
@@ -95,33 +112,6 @@ async fn the_files_beside_the_token_make_connections_secret() {
     assert_eq!(reply, "open", "orchestrators have no certificates");
 }
 
-/// The port of a process without a certificate of the cluster.
-#[tokio::test]
-async fn a_self_made_certificate_keeps_plain_text_off_the_wire() {
-    let made = authority::of_one_process().unwrap();
-    let client = Networking::trusting({
-        let authority = made[2].clone().into_bytes();
-        move || Some(authority.clone())
-    });
-    let (trusted, own) = (Followed::nothing(), files::own_made(made));
-    let known = Networking(Arc::new(State {
-        trusted,
-        own,
-        dials_plain: false,
-        takes_plain: false,
-        server_users: ServerUsers::default(),
-        is_private: false,
-        names: NameResolver::default(),
-        check: None,
-    }));
-    assert_eq!(ask(&client, serve(known).await).await.unwrap(), "tls");
-    let refused = ask(&Networking::default(), serve(Networking::self_made(false).unwrap()).await).await.unwrap();
-    assert!(refused.contains("this port speaks TLS"), "{refused}");
-    let addr = serve(Networking::self_made(true).unwrap()).await;
-    assert_eq!(ask(&Networking::default(), addr).await.unwrap(), "open");
-    assert!(ask(&client, addr).await.is_err(), "another process made it");
-}
-
 #[tokio::test]
 async fn a_client_that_expects_tls_sends_nothing_in_plain_text() {
     let made = cluster();
@@ -132,29 +122,6 @@ async fn a_client_that_expects_tls_sends_nothing_in_plain_text() {
     assert_eq!(ask(&Networking::beside(Some(&client), true), addr).await.unwrap(), "open");
 }
 
-/// The files come to one machine after the other, while all work.
-#[tokio::test]
-async fn processes_that_began_in_plain_text_go_on_with_it_beside_tls() {
-    let (made, [old, new]) = (cluster(), [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()]);
-    let began = |dir: &tempfile::TempDir| Networking::beside(Some(&dir.path().join("token")), false);
-    // `began` looks at the files for the first time, and later only once in a second. So the files come through sources
-    // that are new and know how the process began.
-    let later = |networking: &Networking, dir: &tempfile::TempDir| {
-        let State { dials_plain, takes_plain, .. } = *networking.0;
-        let (trusted, own) = (trusted_in(dir.path().to_owned()), own_in(dir.path().to_owned()));
-        Networking(Arc::new(State { dials_plain, takes_plain, ..State::new(trusted, own, false, None) }))
-    };
-    let (server, client) = (began(&old), began(&new));
-    assert_eq!(ask(&client, serve(server.clone()).await).await.unwrap(), "open");
-    give(made.path(), &new, CLIENT);
-    let with_authority = later(&client, &new);
-    assert_eq!(ask(&with_authority, serve(server.clone()).await).await.unwrap(), "open", "the server has nothing yet");
-    give(made.path(), &old, SERVER);
-    let addr = serve(later(&server, &old)).await;
-    assert_eq!(ask(&with_authority, addr).await.unwrap(), "tls");
-    assert_eq!(ask(&client, addr).await.unwrap(), "open", "a client that has nothing yet");
-}
-
 /// Mounts in pods live through the change to TLS, and the node plugin tells them how far it is.
 #[tokio::test]
 async fn a_mount_is_told_whether_servers_may_still_speak_plain_text() {
@@ -162,10 +129,10 @@ async fn a_mount_is_told_whether_servers_may_still_speak_plain_text() {
     let token = made.path().join("token");
     let mount = |insecure| {
         let token = token.clone();
-        Networking::trusting(move || authorities(Some(&token), insecure))
+        Networking::trusting(bytes::Bytes::new().into(), move || authorities(Some(&token), insecure))
     };
     let (open, encrypted) = (serve(Networking::default()).await, serve(Networking::beside(Some(&token), false)).await);
-    assert_eq!(ask(&Networking::trusting(|| None), open).await.unwrap(), "open");
+    assert_eq!(ask(&Networking::trusting(bytes::Bytes::new().into(), || None), open).await.unwrap(), "open");
     assert_eq!(ask(&mount(true), open).await.unwrap(), "open");
     let refused = ask(&mount(false), open).await.unwrap_err().to_string();
     assert!(refused.contains("speaks no TLS"), "{refused}");
@@ -174,28 +141,10 @@ async fn a_mount_is_told_whether_servers_may_still_speak_plain_text() {
     }
 }
 
-/// Checks: SEMANTICS authentication.
-#[test]
-fn off_loopback_a_server_needs_all_its_files_or_the_word_that_plain_text_is_wanted() {
-    let made = cluster();
-    for files in [&[][..], CLIENT, &[CERTIFICATE_FILE, KEY_FILE], SERVER] {
-        let (_dir, token) = machine(made.path(), files);
-        let refusal = |bound: &str, insecure| {
-            Networking::of_server(bound.parse().unwrap(), Some(&token), insecure).err().map(|e| e.to_string())
-        };
-        for bound in ["0.0.0.0:7000", "10.0.0.1:7000", "[::]:7000"] {
-            let remedies = refusal(bound, false).map(|text| text.contains("tls init") && text.contains("--insecure"));
-            assert_eq!(remedies, (files != SERVER).then_some(true), "{bound} with {files:?}");
-            assert_eq!(refusal(bound, true), None);
-        }
-        assert_eq!((refusal("127.0.0.1:7000", false), refusal("[::1]:7000", false)), (None, None));
-    }
-}
-
 #[tokio::test]
 async fn files_as_editors_save_them_are_accepted_and_an_unusable_one_stops_the_start() {
     let made = cluster();
-    let start = || Networking::of_server("127.0.0.1:7000".parse().unwrap(), Some(&made.path().join("token")), false);
+    let start = || server(&made.path().join("token"), &ClusterTokens::default(), "127.0.0.1:7000");
     for name in SERVER {
         let text = fs::read_to_string(made.path().join(name)).unwrap();
         fs::write(made.path().join(name), format!("\u{feff}{}", text.replace('\n', " \t\r\n"))).unwrap();
@@ -203,12 +152,7 @@ async fn files_as_editors_save_them_are_accepted_and_an_unusable_one_stops_the_s
     assert_eq!(ask(&start().unwrap(), serve(start().unwrap()).await).await.unwrap(), "tls");
     for name in [CA_FILE, KEY_FILE, CERTIFICATE_FILE] {
         fs::write(made.path().join(name), "no PEM").unwrap();
-        assert!(
-            start().is_err_and(
-                |refusal| matches!(&refusal, NetworkingError::File(fault) if fault.to_string().contains(name))
-            ),
-            "{name}"
-        );
+        assert!(start().is_err_and(|fault| fault.to_string().contains(name)), "{name}");
     }
 }
 

@@ -48,11 +48,12 @@ impl Leading<'_> {
         info.faults.extend(little_room(&info));
         info.faults.extend(info.nodes.iter().filter_map(little_disk));
         info.faults.extend(self.view(|s| expiring::notices(s, &self.tokens, self.now_ns() / NS_PER_S)));
+        info.faults.extend(self.view(super::signing::notices));
         Ok(MasterReply::Info(info))
     }
 
     /// What each master that can be reached reports about itself now. Only the cluster info needs it.
-    async fn masters_faults(&self) -> Vec<NodeFault> {
+    pub(super) async fn masters_faults(&self) -> Vec<NodeFault> {
         let own = self.settings.address();
         let others = self.masters().into_iter().filter(|(addr, _, up)| *up && addr != own);
         let asked = others.map(|(addr, ..)| async move {
@@ -128,6 +129,7 @@ impl Leading<'_> {
             let dead: BTreeSet<String> = dead_nodes.chain(dead_masters).map(|n| n.to_string()).collect();
             faults.retain(|f| f.fault.key != EDGE_FAULT || !dead.contains(&f.fault.subject));
             refused_once(&mut faults, &dead);
+            super::plain_text::name_once(&mut faults);
             let has_address = |key: &str| [EDGE_FAULT, TOKEN_FAULT, NODE_TOKEN_FAULT].contains(&key);
             faults.iter_mut().filter(|f| has_address(&f.fault.key)).for_each(|f| f.fault.subject.clear());
             faults.extend(self.client_lines(s, &memory, now));

@@ -13,6 +13,7 @@ mod masters;
 mod moves;
 mod nodes;
 mod overview;
+mod plain_text;
 mod points;
 mod publish;
 mod recover;
@@ -116,6 +117,7 @@ impl Leading<'_> {
             MasterCall::ReportBlockers(report) => self.take_blockers(report).await,
             MasterCall::Vouch(mount, attach) => self.vouch(*mount, *attach).await,
             MasterCall::MayReturn(request) => self.may_return(request).await,
+            MasterCall::RequireTls(force) => self.require_tls(*force).await,
             MasterCall::ConfirmDead(r, watched_ms) => self.confirm_dead(envelope, call, r, *watched_ms).await,
         }
     }

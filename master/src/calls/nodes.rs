@@ -66,7 +66,7 @@ impl Leading<'_> {
             self.announce();
         }
         let news = self.suspensions_for(h).or_else(|| self.moved_addresses(h.addresses));
-        Ok(news.or_else(|| self.advice(h)).unwrap_or(MasterReply::Ok))
+        Ok(news.or_else(|| self.plain_text_for(h)).or_else(|| self.advice(h)).unwrap_or(MasterReply::Ok))
     }
 
     /// How full the partitions of a metanode are.

@@ -14,8 +14,8 @@ use fusefs_types::{
     FsError, SessionId, StoreId, VolumeId,
     auth::Principal,
     cluster::{
-        MasterReply, MountKeys, StoreKind, StoreRecord, StoreSse, StoreSts, VOLUME_KEYS_CHECK, VolumeState,
-        with_signing,
+        MasterReply, MountAccess, MountKeys, StoreKind, StoreRecord, StoreSse, StoreSts, VOLUME_KEYS_CHECK,
+        VolumeState, with_signing,
     },
     ops::Envelope,
 };
@@ -125,7 +125,7 @@ impl Leading<'_> {
             Some(MountKeys::Whole) => {
                 self.raise_if_new().await;
                 let is_known = self.view(ClusterState::level) >= level::SIGNED_URLS;
-                store.probe = with_signing(store.probe.clone(), is_known.then_some(false));
+                store.probe = with_signing(store.probe.clone(), is_known.then_some(MountAccess::Keys));
                 return Ok(());
             }
         };
@@ -151,7 +151,7 @@ impl Leading<'_> {
     /// Gives the mounts of a new store signed URLs. If they would not confine a mount, only a restore goes on.
     async fn settle_signing(&self, store: &mut StoreRecord, is_restored: bool) -> HaltResult<()> {
         match self.try_signing(store).await {
-            Some(Ok(())) => store.probe = with_signing(store.probe.clone(), Some(true)),
+            Some(Ok(access)) => store.probe = with_signing(store.probe.clone(), Some(access)),
             Some(Err(why)) if !is_restored => {
                 let name = &store.name;
                 let remedy = "Give --role for an STS; with --whole, each mount gets the store's keys";
@@ -169,7 +169,7 @@ impl Leading<'_> {
     pub(super) async fn set_store_sts(&self, name: &str, sts: Option<&StoreSts>) -> HaltResult<MasterReply> {
         self.barrier().await?;
         let store = self.view(|s| named(s, name))?;
-        let (mut probe, mut is_signed) = (store.probe.clone(), false);
+        let (mut probe, mut signing) = (store.probe.clone(), None);
         probe.retain(|check| check.name != VOLUME_KEYS_CHECK);
         if let Some(sts) = sts {
             check_sts_applies(&store, sts)?;
@@ -182,8 +182,8 @@ impl Leading<'_> {
                 probe.push(check);
             } else {
                 let tried = if *sts == StoreSts::default() { self.try_signing(&store).await } else { None };
-                is_signed = tried == Some(Ok(()));
-                if !is_signed {
+                signing = tried.clone().and_then(Result::ok);
+                if signing.is_none() {
                     let urls = tried.and_then(Result::err).map(|why| format!(". Nor do signed URLs work: {why}"));
                     let why = check.detail + &urls.unwrap_or_default();
                     return halt(FsError::Invalid, format!("store {name} gives no keys for single volumes: {why}"));
@@ -191,9 +191,10 @@ impl Leading<'_> {
             }
         }
         // In this order, so that no mount gets the store's keys in between.
-        if is_signed {
-            self.commit(ClusterCommand::SetSigning((store.id, true))).await?;
+        if let Some(access) = signing {
+            self.commit(ClusterCommand::SetSigning((store.id, access))).await?;
         }
+        let is_signed = signing.is_some();
         self.commit(ClusterCommand::SetSts((store.id, sts.filter(|_| !is_signed).cloned()))).await?;
         if !is_signed && store.kind == StoreKind::S3 {
             self.stop_signing(store.id).await?;

@@ -1,6 +1,6 @@
 //! Sessions whose access token was revoked (`docs/design/auth.md`).
 
-use crate::core::{Halt, HaltResult, Leading, MasterCaller, halt};
+use crate::core::{HaltResult, Leading, MasterCaller, halt};
 use fusefs_types::{
     FsError,
     auth::Principal,
@@ -43,12 +43,6 @@ impl Leading<'_> {
             let lives = |node| memory.silent_ms(node, now) <= self.settings.node_silent_ms;
             memory.nodes.iter().any(|(node, seen)| lives(*node) && self.suspensions_for(&seen.heartbeat).is_some())
         };
-        while self.still_listening() || is_behind() {
-            if !self.leads() {
-                return Err(Halt::Again);
-            }
-            self.news().await;
-        }
-        Ok(())
+        self.await_heartbeats(is_behind).await
     }
 }

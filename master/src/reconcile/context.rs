@@ -67,6 +67,10 @@ impl JobContext<'_> {
         self.leading.still_listening()
     }
 
+    pub async fn advance_transition(&self) -> HaltResult<()> {
+        self.leading.advance_transition().await
+    }
+
     pub async fn name_cluster(&self) -> HaltResult<()> {
         self.leading.named().await.map(drop)
     }

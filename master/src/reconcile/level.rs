@@ -53,6 +53,7 @@ impl BackgroundJob for LevelJob<'_> {
             }
         }
         self.cx.note_addresses().await;
+        self.cx.advance_transition().await?;
         self.asked = outcome.is_ok().then_some(now);
         outcome
     }

@@ -1,13 +1,9 @@
 //! Switches to signed URLs each store whose mounts get its keys although no operator has asked for that.
 
 use super::context::JobContext;
-use crate::calls::signing::can_sign;
+use crate::calls::signing::{can_sign, is_undecided};
 use fusefs_cluster_state::{ClusterCommand, ClusterState};
-use fusefs_types::{
-    StoreId,
-    cluster::{StoreKind, StoreRecord},
-    ops::SIGNING_LEVEL,
-};
+use fusefs_types::{StoreId, cluster::StoreRecord, ops::SIGNING_LEVEL};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
@@ -19,10 +15,6 @@ const LATER: Duration = Duration::from_secs(6 * 3600);
 /// When each store is probed next.
 #[derive(Default)]
 pub(super) struct SigningSwitch(BTreeMap<StoreId, Instant>);
-
-fn is_undecided(s: &ClusterState, store: &StoreRecord) -> bool {
-    store.kind == StoreKind::S3 && store.signing().is_none() && s.sts(store.id).is_none()
-}
 
 /// Mounts of the last release need keys, also when their client restarts.
 fn are_all_ready(cx: JobContext<'_>) -> bool {
@@ -38,12 +30,17 @@ impl SigningSwitch {
         let due = cx.view(|s| s.stores().find(|store| is_due(s, store)).cloned());
         let Some(store) = due.filter(|_| are_all_ready(cx)) else { return };
         self.0.insert(store.id, Instant::now() + SOON);
-        if let Err(why) = cx.stores.check_signing(&store, cx.rng.next_u64()).await {
-            tracing::warn!(store = store.name, %why, "mounts get the keys of the whole store, since signed URLs fail");
-            self.0.insert(store.id, Instant::now() + if why.is_transient() { SOON } else { LATER });
-        } else if cx.view(|s| s.store(store.id).is_some_and(|now| is_undecided(s, now)))
+        let access = match cx.stores.check_signing(&store, cx.rng.next_u64()).await {
+            Ok(access) => access,
+            Err(why) => {
+                tracing::warn!(store = store.name, %why, "mounts get the store's keys, since signed URLs fail");
+                self.0.insert(store.id, Instant::now() + if why.is_transient() { SOON } else { LATER });
+                return;
+            }
+        };
+        if cx.view(|s| s.store(store.id).is_some_and(|now| is_undecided(s, now)))
             && are_all_ready(cx)
-            && cx.commit(ClusterCommand::SetSigning((store.id, true))).await.is_ok()
+            && cx.commit(ClusterCommand::SetSigning((store.id, access))).await.is_ok()
         {
             tracing::warn!(
                 store = store.name,

@@ -1,6 +1,8 @@
-//! What a master measures of its own machine: room on its disk, and its clock.
+//! What a master measures of its own machine: room on its disk, and its clock. It also applies the masters'
+//! decision about plain text to its port.
 
 use crate::{Core, MasterMachine};
+use fusefs_cluster_state::ClusterState;
 use fusefs_raft_host::Host;
 use fusefs_types::problems::SPACE;
 use std::{sync::Arc, time::Duration};
@@ -17,6 +19,9 @@ pub(crate) async fn watch_vitals(core: Arc<Core>, host: Arc<Host<MasterMachine>>
     loop {
         tick.tick().await;
         fusefs_types::panics::if_injected("task-panics");
+        if let Some((transition, is_allowed)) = core.transition.get().zip(core.view(ClusterState::plain_text)) {
+            transition.follow(is_allowed);
+        }
         core.counters.lock().clock_offset_s = host.clock_offset_s();
         let Ok(Some(room)) = host.room().await else { continue };
         core.counters.lock().room = Some(room);

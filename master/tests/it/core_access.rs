@@ -90,6 +90,7 @@ const TABLE: &[(&str, &str)] = &[
     ("vouch", "avnm"),
     ("may_return", "avm"),
     ("confirm_dead", "avm"),
+    ("require_tls", "a"),
     ("check_store", ""),
 ];
 

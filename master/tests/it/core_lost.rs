@@ -117,6 +117,7 @@ async fn heartbeats_are_answered_with_the_addresses_that_changed() {
             orders: 3,
             zone: String::new(),
             suspended: 0,
+            takes_plain_text: None,
         };
         rig.ok(MasterCall::Heartbeat(h))
     };

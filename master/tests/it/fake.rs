@@ -515,6 +515,7 @@ pub fn heartbeats(nodes: &FakeNodes) -> Vec<Heartbeat> {
         orders: 3,
         zone: n.zone.clone(),
         suspended: 0,
+        takes_plain_text: None,
         replicas: n
             .replicas
             .values()

@@ -8,7 +8,7 @@ use fusefs_data_path::object::{
 };
 use fusefs_types::{
     FsError, FsResult, VolumeId,
-    cluster::{MasterCall, StoreKind, StoreRecord},
+    cluster::{MasterCall, MountAccess, StoreKind, StoreRecord},
     signing::SignRequest,
 };
 use parking_lot::Mutex;
@@ -34,6 +34,13 @@ pub(crate) struct Bucket {
     /// The prefix of all keys that the volume's mounts may use.
     pub(crate) root: String,
     pub(crate) presigner: Arc<dyn Presigner>,
+}
+
+impl Bucket {
+    /// Whether a probe has shown that the URL of an upload opens nothing else. A store with an STS has had none.
+    pub(crate) fn signs_uploads(&self) -> bool {
+        self.access.0.signing() == Some(MountAccess::Signed)
+    }
 }
 
 #[derive(Default)]
@@ -84,7 +91,7 @@ impl Metanode {
         asked: Instant,
         was_refused: bool,
     ) {
-        access.0.probe.clear(); // it changes often, and no signature depends on it
+        access.0.probe = access.0.settings_in(&[]); // the results change often
         let mut known = volume.known.lock();
         let serves = |(record, keys): &SourceAccess| {
             *record == access.0 && (*keys == access.1 || (keys.expires_ns == 0 && !was_refused))

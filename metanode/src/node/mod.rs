@@ -87,6 +87,8 @@ pub struct MetanodeComponents {
     pub store: Option<Arc<dyn ObjectStore>>,
     /// Cluster tokens; without any the node is open (loopback only).
     pub tokens: ClusterTokens,
+    /// That of its port.
+    pub transition: fusefs_wire::Transition,
 }
 
 /// What is read of each replica without its lock, by group and replica. Made before its state machine, which shares it.
@@ -101,6 +103,7 @@ pub struct Metanode {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) rng: Arc<dyn Rng>,
     pub(crate) tokens: ClusterTokens,
+    pub(crate) transition: fusefs_wire::Transition,
     pub(crate) groups: RwLock<BTreeMap<PartitionId, Arc<Replica>>>,
     /// Where to look first for the owner of a key, by the start of its range.
     owners: RwLock<BTreeMap<(VolumeId, RangeKey), PartitionId>>,
@@ -193,6 +196,7 @@ impl Metanode {
                 clock,
                 rng,
                 tokens: components.tokens,
+                transition: components.transition,
                 groups: RwLock::default(),
                 owners: RwLock::default(),
                 maps: Maps::stored(maps),

@@ -1,9 +1,9 @@
 //! Lines in the audit log of a metanode. The only administrative calls that pass no master are the corrections of
-//! `fusefs fsck --repair`.
+//! `fusefs fsck --repair`, and changes of quotas.
 
 use crate::node::Metanode;
 use fusefs_listener::{Audit, AuditEntry, AuditedCall, is_by_hand};
-use fusefs_types::{auth, cluster::NodeCall, ops::Envelope, txn::Internal};
+use fusefs_types::{auth, cluster::NodeCall, ops::Envelope, quota::QuotaStep, txn::Internal};
 use std::net::SocketAddr;
 
 const NS_PER_S: u64 = 1_000_000_000;
@@ -18,6 +18,7 @@ pub(super) fn begin<'a>(
 ) -> Option<AuditEntry<'a>> {
     let call = match command {
         NodeCall::Command(_, Internal::Mend(_)) => "mend",
+        NodeCall::Command(_, Internal::Quota(QuotaStep::Limit { .. } | QuotaStep::Owner { .. })) => "set_quota",
         // The masters end each session that way.
         NodeCall::Command(_, Internal::EndSession { .. }) if is_by_hand(asker) => "end_session",
         _ => return None,

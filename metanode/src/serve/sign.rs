@@ -5,12 +5,13 @@ use crate::node::Metanode;
 use fusefs_types::{
     FsError, FsResult, SessionId,
     ops::{Envelope, ReadReply},
-    signing::SignRequest,
+    signing::{SignRequest, StoreMethod},
 };
 use tokio::time::timeout;
 
 impl Metanode {
-    /// Errors: ReadOnly, AccessDenied, Fenced; Unavailable and WrongRange if another metanode may sign.
+    /// Errors: ReadOnly, AccessDenied, Fenced, Exists; NotSupported if an upload must be relayed; Unavailable and
+    /// WrongRange if another metanode may sign.
     pub(super) async fn sign(
         &self,
         envelope: &Envelope,
@@ -26,7 +27,15 @@ impl Metanode {
         if !asked.request.stays_below(&bucket.root) {
             return Err(FsError::AccessDenied);
         }
-        bucket.presigner.sign(&asked.request).await.map(ReadReply::SignedUrl).map_err(|_| FsError::AccessDenied)
+        let (presigner, request) = (&bucket.presigner, &asked.request);
+        match (request.method, asked.upload.clone()) {
+            (StoreMethod::Put, Some(upload)) => {
+                presigner.upload(&request.key, upload).await.map(ReadReply::Relayed).ok_or(FsError::Exists)
+            }
+            (StoreMethod::Put, None) if !bucket.signs_uploads() => Err(FsError::NotSupported),
+            (_, None) => presigner.sign(request).await.map(ReadReply::SignedUrl).map_err(|_| FsError::AccessDenied),
+            (_, Some(_)) => Err(FsError::AccessDenied),
+        }
     }
 
     /// A session's secret outlives the session, so a replica here or the masters must know that it lives. While no

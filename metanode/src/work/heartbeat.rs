@@ -79,6 +79,7 @@ impl Metanode {
                     addresses = *digest;
                 }
                 Ok(MasterReply::Suspended(all)) => self.sessions.set_suspended(all),
+                Ok(MasterReply::PlainText(is_allowed)) => self.transition.follow(*is_allowed),
                 Ok(MasterReply::Advice(advice)) => self.advice.take(advice),
                 Err(e) if e.error == FsError::NotFound => known = false,
                 Err(e)
@@ -174,6 +175,7 @@ impl Metanode {
             orders: ORDERS,
             zone: self.settings.zone.clone(),
             suspended: self.sessions.suspension_digest(),
+            takes_plain_text: self.transition.takes_plain_text(),
         }
     }
 }

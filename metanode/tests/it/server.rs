@@ -317,7 +317,7 @@ async fn admins_check_partitions_with_access_tokens_that_the_masters_know() {
 
 /// Checks: SEMANTICS audit-log.
 #[tokio::test]
-async fn corrections_of_fsck_are_in_the_audit_log_and_orders_of_the_masters_are_not() {
+async fn corrections_of_fsck_and_quotas_are_in_the_audit_log_and_orders_of_the_masters_are_not() {
     let dir = tempfile::tempdir().unwrap();
     let running = run(settings(dir.path(), &master(ClusterId(8)).await)).await;
     let (t, spec, partition) = (GrpcTransport::new(), replica(&running), PartitionId(1));
@@ -330,8 +330,10 @@ async fn corrections_of_fsck_are_in_the_audit_log_and_orders_of_the_masters_are_
     let end =
         |session| NodeCall::Command(partition, Internal::EndSession { session: SessionId(session), revoked: true });
     let mend = NodeCall::Command(partition, Internal::Mend(Mend::FenceNames { mended: 0 }));
+    let limit = fusefs_types::quota::QuotaStep::Limit { root_dir: fusefs_types::Ino::ROOT, limit: None };
     for (envelope, call) in [
         (of_master, end(20)),
+        (cluster_envelope(), NodeCall::Command(partition, Internal::Quota(limit))),
         (cluster_envelope(), NodeCall::Fsck(partition)),
         (cluster_envelope(), end(21)),
         (admin, end(22)),
@@ -351,6 +353,7 @@ async fn corrections_of_fsck_are_in_the_audit_log_and_orders_of_the_masters_are_
     let text = tokio::time::timeout(Duration::from_secs(60), written).await.expect("lines are missing");
     let lines: Vec<serde_json::Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let wanted = [
+        ("set_quota", "cluster token ", ""),
         ("end_session", "cluster token ", "ok"),
         ("end_session", "admin 0000000000000007", "ok"),
         ("mend", "session secret ", "Unauthenticated: "),
@@ -424,10 +427,6 @@ async fn what_cannot_work_says_why() {
     (open.listen, open.cluster_token_file) = ("0.0.0.0:0".into(), None);
     let open = Server::bind(open, components()).await.err().unwrap();
     assert!(open.to_string().contains("cluster token is required"), "{open}");
-    let plain = MetanodeSettings { listen: "0.0.0.0:0".into(), ..settings(elsewhere.path(), &first) };
-    let refused = Server::bind(plain.clone(), components()).await.err().unwrap();
-    assert!(refused.to_string().contains("fusefs tls init"), "{refused}");
-    Server::bind(MetanodeSettings { insecure: true, ..plain }, components()).await.map(drop).unwrap();
     let mut nobody = settings(elsewhere.path(), &first);
     nobody.masters.clear();
     assert!(Server::bind(nobody, components()).await.err().unwrap().to_string().contains("--master"));

@@ -400,6 +400,7 @@ impl World {
         let tokens = ClusterTokens::from(self.token.clone());
         self.tokens.lock().insert(node, tokens.clone());
         let components = MetanodeComponents {
+            transition: Default::default(),
             raft: fusefs_raft_host::HostComponents {
                 disk: Arc::new(self.disks[node].clone()),
                 net: self.raft_net.endpoint(node_id(node)),

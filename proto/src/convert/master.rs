@@ -115,6 +115,7 @@ fn call_to_wire(call: &MasterCall) -> Call {
         MasterCall::ReportBlockers(all) => Call::ReportBlockers(eviction::blockers(all)),
         MasterCall::Vouch(mount, attach) => Call::Vouch(pb::Vouch { mount: id128(mount.0), attach: *attach }),
         MasterCall::MayReturn(r) => Call::MayReturn(session_request(r)),
+        MasterCall::RequireTls(force) => Call::RequireTls(*force),
         MasterCall::ConfirmDead(r, watched_ms) => Call::ConfirmDead(confirm_dead(r, *watched_ms)),
         MasterCall::CheckStore(s, depth) => check_store(s, *depth),
     }
@@ -226,6 +227,7 @@ fn from_call(call: Call) -> FsResult<MasterCall> {
         Call::ReportBlockers(all) => MasterCall::ReportBlockers(eviction::from_blockers(all)?),
         Call::Vouch(v) => MasterCall::Vouch(mount(v.mount), v.attach),
         Call::MayReturn(r) => MasterCall::MayReturn(from_session_request(r)?),
+        Call::RequireTls(force) => MasterCall::RequireTls(force),
         Call::ConfirmDead(c) => MasterCall::ConfirmDead(from_session_request(need(c.request)?)?, c.watched_ms),
         Call::CheckStore(c) => from_check_store(c)?,
     })
@@ -325,6 +327,7 @@ fn reply_to_wire(reply: &MasterReply) -> Reply {
         MasterReply::Permit(p) => Reply::Permit(backup::permit(p)),
         MasterReply::Sources(all) => Reply::Sources(sources::listing(all)),
         MasterReply::Suspended(all) => Reply::Suspended(eviction::session_ids(all)),
+        MasterReply::PlainText(is_allowed) => Reply::PlainText(*is_allowed),
         MasterReply::Ended(all) => Reply::Ended(eviction::session_ids(all)),
     }
 }
@@ -384,6 +387,7 @@ fn from_reply(reply: Reply) -> FsResult<MasterReply> {
         Reply::Permit(p) => MasterReply::Permit(backup::from_permit(p)?),
         Reply::Sources(all) => MasterReply::Sources(sources::from_listing(all)?),
         Reply::Suspended(all) => MasterReply::Suspended(eviction::from_session_ids(all)?),
+        Reply::PlainText(is_allowed) => MasterReply::PlainText(is_allowed),
         Reply::Ended(all) => MasterReply::Ended(eviction::from_session_ids(all)?),
     })
 }

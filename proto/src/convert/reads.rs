@@ -174,6 +174,7 @@ pub fn read_reply(r: &ReadReply) -> pb::ReadReply {
         ReadReply::Quotas(all) => R::Quotas(quota::trees(all)),
         ReadReply::Owners(all) => R::Owners(quota::owner_quotas(all)),
         ReadReply::SignedUrl(url) => R::SignedUrl(url.clone()),
+        ReadReply::Relayed(outcome) => R::Relayed(signing::relayed(outcome)),
         ReadReply::Leased(plain, _) => return read_reply(plain), // the lease is a field of the response
     };
     pb::ReadReply { reply: Some(reply) }
@@ -213,6 +214,7 @@ pub fn from_read_reply(r: pb::ReadReply) -> FsResult<ReadReply> {
         R::Trash(t) => trash::from_names(t)?,
         R::Externals(all) => external::from_uses(all)?,
         R::SignedUrl(url) => ReadReply::SignedUrl(url),
+        R::Relayed(outcome) => ReadReply::Relayed(signing::from_relayed(outcome)),
         R::StatFs(u) => ReadReply::StatFs(common::from_usage(u)),
         R::Quotas(all) => ReadReply::Quotas(quota::from_trees(all)?),
         R::Owners(all) => ReadReply::Owners(quota::from_owner_quotas(all)?),

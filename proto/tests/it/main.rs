@@ -420,6 +420,7 @@ fn calls_to_masters_about_moves_travel_whole() {
         orders: 1,
         zone: "a".into(),
         suspended: 0,
+        takes_plain_text: None,
     };
     for call in [
         MasterCall::Heartbeat(beat),

@@ -44,7 +44,7 @@ impl Make {
     const INNER_WRITES: usize = 16;
     const INNER_WRITE_REPLIES: usize = 13;
     pub const READS: usize = 21;
-    pub const READ_REPLIES: usize = 20;
+    pub const READ_REPLIES: usize = 21;
     pub const INTERNALS: usize = 31;
     pub const PARTS: usize = 14;
     pub const NODE_CALLS: usize = 21;
@@ -521,7 +521,9 @@ impl Make {
         let pair = |m: &mut Make| (m.text(), m.text());
         let (method, key) = (StoreMethod::ALL[self.below(4)], self.text());
         let request = StoreRequest { method, key, query: self.some(4, pair), headers: self.some(4, pair) };
-        SignRequest { source: self.text(), place: self.text(), was_refused: self.bool(), request }
+        let (source, place, was_refused) = (self.text(), self.text(), self.bool());
+        let upload = |m: &mut Make| fusefs_types::signing::RelayedUpload { body: m.text().into(), if_absent: m.bool() };
+        SignRequest { source, place, was_refused, request, upload: self.bool().then(|| upload(self)) }
     }
     fn lock_holder(&mut self) -> LockHolder {
         (self.session(), self.lock_owner())
@@ -612,7 +614,11 @@ impl Make {
             13 => ReadReply::Trash { names: self.some(4, Make::removed_name), next: self.maybe(Make::removed_id) },
             14 => ReadReply::LockWaits(self.some(4, Make::waiting_call)),
             16 | 17 => self.import_reply(variant - 16),
-            19.. => ReadReply::SignedUrl(self.text()),
+            19 => ReadReply::SignedUrl(self.text()),
+            20.. => ReadReply::Relayed(fusefs_types::signing::RelayOutcome {
+                failure: self.bool().then(|| (fusefs_types::StoreFault::Full, self.text())),
+                was_repeated: self.bool(),
+            }),
             18 => ReadReply::EntryLeases { granted: self.some(4, Make::bool), lease_ms: self.u32() },
             _ => ReadReply::Owners(self.some(4, Make::owner_quota)),
         }

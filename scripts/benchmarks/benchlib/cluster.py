@@ -5,6 +5,7 @@ import http.client
 import json
 import os
 import re
+import ssl
 import subprocess
 from collections import Counter
 from pathlib import Path
@@ -23,6 +24,12 @@ def has_mount_option(program: Path, option: str) -> bool:
     return option in subprocess.check_output([program, "mount", "--help"], text=True).split()
 
 
+def speaks_tls(program: Path) -> bool:
+    """With FUSEFS_BENCH_PLAIN=1, clusters use plain text and whole keys, which are all that b7cace5d has by default."""
+    has_ca = "ca" in subprocess.check_output([program, "tls", "--help"], text=True).split()
+    return has_ca and not os.environ.get("FUSEFS_BENCH_PLAIN")
+
+
 class Cluster(FileSystem):
     """It has a master and a metanode for each replica. `coding` has options of `store add`, which may name the key "key"."""
 
@@ -38,17 +45,19 @@ class Cluster(FileSystem):
     ) -> None:
         super().__init__(scope, distance)
         self.program, self.token = program, os.urandom(16).hex()
+        self.is_secure = speaks_tls(program)
         self.store = Store(scope, distance.store_ms, logs_requests)
         self.processes = [program.name, self.store.process]
         token_file = scope.write("token", self.token)
         token_file.chmod(0o600)
         masters = [new_address() for _ in range(replicas)]
-        if coding:  # without TLS, only masters on loopback encrypt
+        if coding and not self.is_secure:  # without TLS, only masters on loopback encrypt
             masters = [f"127.0.0.1:{address.rpartition(':')[2]}" for address in masters]
+        if coding:
             scope.env.update(FUSEFS_CREDENTIALS_DIR=str(scope.mkdir("keys")))
             self.fusefs("key", "create", scope.dir / "keys/key.key")
         peers = ",".join(masters)
-        scope.env.update(FUSEFS_MASTER=peers, FUSEFS_TOKEN_FILE=str(token_file), FUSEFS_INSECURE="true")
+        scope.env.update(FUSEFS_MASTER=peers, FUSEFS_TOKEN_FILE=str(token_file), FUSEFS_INSECURE=str(not self.is_secure).lower())
         scope.env.update(FUSEFS_INSECURE_STORES="true")
         servers = [
             scope.start(program, "master", "--listen", address, "--peers", peers, "--data-dir", scope.dir / f"master-{n}")
@@ -57,7 +66,7 @@ class Cluster(FileSystem):
         self.metanode_addresses = [new_address() for _ in range(replicas)]
         self.metanodes = [self.start_metanode(n) for n in range(replicas)]
         scope.wait_for("fusefs", lambda: self.live_metanodes() == replicas, *servers, *self.metanodes)
-        self.fusefs("store", "add", "main", self.store.url, *coding)
+        self.fusefs("store", "add", "main", self.store.url, *coding, *([] if self.is_secure else ["--whole"]))
         self.fusefs("volume", "create", VOLUME, "--replicas", str(replicas), "--capacity", capacity)
 
     def start_metanode(self, n: int) -> "subprocess.Popen[bytes]":
@@ -84,7 +93,12 @@ class Cluster(FileSystem):
         return max(memory_mib(int(pid), "VmHWM") for pid in supervisors + clients)
 
     def metrics(self, address: str) -> str:
-        with contextlib.closing(http.client.HTTPConnection(address, timeout=30)) as connection:
+        connection = http.client.HTTPConnection(address, timeout=30)
+        if self.is_secure:
+            context = ssl.create_default_context(cadata=self.fusefs("tls", "ca"))
+            context.check_hostname = False  # the certificate has no address
+            connection = http.client.HTTPSConnection(address, timeout=30, context=context)
+        with contextlib.closing(connection):
             connection.request("GET", "/metrics", headers={"Authorization": f"Bearer {self.token}"})
             reply = connection.getresponse()
             if reply.status != 200:

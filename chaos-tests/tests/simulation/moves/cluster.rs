@@ -245,6 +245,7 @@ impl MoveCluster {
         masters.identify(of, VolumeId(0));
         let net: Arc<dyn PeerNet> = Arc::new(LifeGate { inner: self.raft.endpoint(id), life: life.clone() });
         let components = MetanodeComponents {
+            transition: Default::default(),
             raft: HostComponents { disk: Arc::new(disk), net, clock, rng },
             timers: Timers { propose: Duration::from_secs(2), ..Timers::default() },
             transport,

@@ -72,9 +72,11 @@ pub async fn run(a: CsiArgs) -> Result<()> {
     #[cfg(not(target_os = "linux"))]
     anyhow::ensure!(a.mode == CsiMode::Controller, "the node service needs Linux; use --mode controller");
     if let Some(port) = a.metrics_port {
-        let encrypted = fusefs_wire::authorities(a.cluster.token_file.as_deref(), false).is_some();
-        let networking = if encrypted { Networking::self_made(a.cluster.insecure)? } else { Networking::default() };
-        tokio::spawn(show(metrics, port, networking));
+        tokio::spawn(show(metrics, port, Networking::self_made()?));
+    }
+    #[cfg(target_os = "linux")]
+    if let Some(name) = a.ca_config_map.clone() {
+        tokio::spawn(super::ca_map::keep(name, a.cluster.token_file.clone(), fusefs_wire::Transition::default()));
     }
     let served = plugin.serve(&endpoint, shutdown(false)).await;
     #[cfg(target_os = "linux")]

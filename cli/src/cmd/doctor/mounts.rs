@@ -117,6 +117,9 @@ fn judge(line: &MountLine, reply: RootReply, known: Option<&local::Mount>) -> Fi
         RootReply::Alive | RootReply::Unknown if needs_token => {
             Finding::warn(MOUNT, point, waits, "replace its token file; it needs no restart")
         }
+        RootReply::Silent if needs_token => {
+            Finding::fail(MOUNT, point, waits, "replace its token file; it needs no restart")
+        }
         RootReply::Poisoned => {
             let fault = known.and_then(|m| m.faults.iter().flatten().find(|f| f.key == MOUNT_LOST));
             let why = fault.map_or("its session has ended", |fault| fault.text.as_str());

@@ -347,6 +347,21 @@ metadata:
     helm.sh/chart: fusefs-0.1.0
 automountServiceAccountToken: false
 ---
+# The master writes the CA of the cluster token here, as ca.crt.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: fusefs-ca
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+---
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
@@ -471,6 +486,22 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: fusefs-c
 subjects:
   - {kind: ServiceAccount, name: fusefs-csi-node, namespace: fusefs}
 ---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: fusefs-ca
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+rules:
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [fusefs-ca], verbs: [get, update]}
+---
 # Leader election of the sidecars, and what the driver has to know of its node plugins.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -530,6 +561,23 @@ metadata:
     helm.sh/chart: fusefs-0.1.0
 rules:
   - {apiGroups: [""], resources: [pods], verbs: [get, list, watch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: fusefs-ca
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: fusefs-ca}
+subjects:
+  - {kind: ServiceAccount, name: fusefs-master, namespace: fusefs}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -701,7 +749,6 @@ spec:
             - {name: FUSEFS_LOG_JSON, value: "true"}
             - {name: FUSEFS_MASTER, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-1.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-2.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
@@ -788,6 +835,8 @@ spec:
             defaultMode: 288 # 0440
             sources:
               - serviceAccountToken: {path: token, audience: csi.fusefs.io, expirationSeconds: 3607}
+              # The pod starts when the CA has been published.
+              - configMap: {name: fusefs-ca, items: [{key: ca.crt, path: ca.crt}]}
         - name: api
           projected:
             defaultMode: 292 # 0444
@@ -951,7 +1000,6 @@ spec:
             - {name: FUSEFS_LOG_JSON, value: "true"}
             - {name: FUSEFS_MASTER, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-1.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-2.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
           # Patient: a driver that is only slow on a busy node gets no faster by a restart.
@@ -976,7 +1024,7 @@ spec:
             - {name: token, mountPath: /etc/fusefs/token, readOnly: true}
             - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         - name: provisioner
-          image: "registry.k8s.io/sig-storage/csi-provisioner:v6.3.0"
+          image: "registry.k8s.io/sig-storage/csi-provisioner:v6.4.1"
           imagePullPolicy: IfNotPresent
           args:
             - --csi-address=/csi/csi.sock
@@ -1027,7 +1075,7 @@ spec:
             - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         # Volumes grow while they are in use, so the resizer need not know which pods use them.
         - name: resizer
-          image: "registry.k8s.io/sig-storage/csi-resizer:v2.2.0"
+          image: "registry.k8s.io/sig-storage/csi-resizer:v2.3.1"
           imagePullPolicy: IfNotPresent
           args:
             - --csi-address=/csi/csi.sock
@@ -1165,8 +1213,8 @@ spec:
             - {name: FUSEFS_ADVERTISE, value: "$(POD_NAME).fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_PEERS, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-1.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-2.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_CREDENTIALS_DIR, value: /etc/fusefs/credentials}
+            - {name: FUSEFS_CA_CONFIG_MAP, value: fusefs-ca}
             - {name: FUSEFS_NODE_ACCOUNT, value: "fusefs:fusefs-csi-node"}
           ports:
             - {name: grpc, containerPort: 7000, protocol: TCP}
@@ -1308,7 +1356,6 @@ spec:
             - {name: FUSEFS_ADVERTISE, value: "$(POD_NAME).fusefs-metanode.fusefs.svc.cluster.local:7001"}
             - {name: FUSEFS_MASTER, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-1.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-2.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_HOST, valueFrom: {fieldRef: {fieldPath: "spec.nodeName"}}}
             - {name: FUSEFS_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             - {name: FUSEFS_MEMORY, valueFrom: {resourceFieldRef: {resource: limits.memory, divisor: "1"}}}

@@ -405,6 +405,22 @@ type: Opaque
 stringData:
   token: "not-a-secret-not-a-secret"
 ---
+# The master writes the CA of the cluster token here, as ca.crt.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: fusefs-files-ca
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: files
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+    team: storage
+---
 apiVersion: v1
 data:
   release: 'fusefs'
@@ -819,6 +835,23 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: fusefs-f
 subjects:
   - {kind: ServiceAccount, name: fusefs-files-csi-node, namespace: fusefs}
 ---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: fusefs-files-ca
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: files
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+    team: storage
+rules:
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [fusefs-files-ca], verbs: [get, update]}
+---
 # Leader election of the sidecars, and what the driver has to know of its node plugins.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -885,6 +918,24 @@ metadata:
     team: storage
 rules:
   - {apiGroups: [""], resources: [pods], verbs: [get, list, watch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: fusefs-files-ca
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: files
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+    team: storage
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: fusefs-files-ca}
+subjects:
+  - {kind: ServiceAccount, name: fusefs-files-master, namespace: fusefs}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -1070,7 +1121,6 @@ spec:
             - {name: FUSEFS_LOG, value: "debug"}
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
@@ -1170,6 +1220,8 @@ spec:
             defaultMode: 288 # 0440
             sources:
               - serviceAccountToken: {path: token, audience: csi.fusefs.io, expirationSeconds: 3607}
+              # The pod starts when the CA has been published.
+              - configMap: {name: fusefs-files-ca, items: [{key: ca.crt, path: ca.crt}]}
         - name: api
           projected:
             defaultMode: 292 # 0444
@@ -1347,7 +1399,6 @@ spec:
             - {name: FUSEFS_LOG, value: "debug"}
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
             - {name: metrics, containerPort: 9810, protocol: TCP}
@@ -1373,7 +1424,7 @@ spec:
             - {name: token, mountPath: /etc/fusefs/token, readOnly: true}
             - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         - name: provisioner
-          image: "registry.k8s.io/sig-storage/csi-provisioner:v6.3.0"
+          image: "registry.k8s.io/sig-storage/csi-provisioner:v6.4.1"
           imagePullPolicy: IfNotPresent
           args:
             - --csi-address=/csi/csi.sock
@@ -1430,7 +1481,7 @@ spec:
             - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         # Volumes grow while they are in use, so the resizer need not know which pods use them.
         - name: resizer
-          image: "registry.k8s.io/sig-storage/csi-resizer:v2.2.0"
+          image: "registry.k8s.io/sig-storage/csi-resizer:v2.3.1"
           imagePullPolicy: IfNotPresent
           args:
             - --csi-address=/csi/csi.sock
@@ -1453,12 +1504,13 @@ spec:
             - {name: csi, mountPath: /csi}
             - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         - name: snapshotter
-          image: "registry.k8s.io/sig-storage/csi-snapshotter:v8.4.0"
+          image: "registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1"
           imagePullPolicy: IfNotPresent
           args:
             - --csi-address=/csi/csi.sock
             - --v=2
             - "--timeout=120s"
+            - "--feature-gates=CSIVolumeGroupSnapshot=false"
             - "--leader-election"
             - "--leader-election-namespace=fusefs"
           resources:
@@ -1594,8 +1646,8 @@ spec:
             - {name: FUSEFS_PEERS, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_JOIN, value: member}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_CREDENTIALS_DIR, value: /etc/fusefs/credentials}
+            - {name: FUSEFS_CA_CONFIG_MAP, value: fusefs-files-ca}
             - {name: FUSEFS_NODE_ACCOUNT, value: "fusefs:fusefs-files-csi-node"}
             - {name: FUSEFS_METRICS_TOKEN_FILE, value: /etc/fusefs/metrics/token}
             - name: FUSEFS_LEASE_MS
@@ -1762,7 +1814,6 @@ spec:
             - {name: FUSEFS_ADVERTISE, value: "$(POD_NAME).fusefs-files-metanode.fusefs.svc.k8s.example.com:7001"}
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_HOST, valueFrom: {fieldRef: {fieldPath: "spec.nodeName"}}}
             - {name: FUSEFS_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             - {name: FUSEFS_CAPACITY, value: "53687091200"}
@@ -1828,7 +1879,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: fusefs-files-masters-7f327b75
+  name: fusefs-files-masters-9dfdaddb
   namespace: fusefs
   labels:
     app.kubernetes.io/name: files
@@ -1873,7 +1924,6 @@ spec:
           env:
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
           resources:
             limits:
               memory: 256Mi
@@ -1896,7 +1946,6 @@ spec:
           env:
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
           resources:
             limits:
               memory: 256Mi
@@ -1919,7 +1968,6 @@ spec:
           env:
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
           resources:
             limits:
               memory: 256Mi
@@ -1943,7 +1991,6 @@ spec:
           env:
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
           resources:
             limits:
               memory: 256Mi
@@ -1967,7 +2014,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: fusefs-files-store-aws-45c5047c
+  name: fusefs-files-store-aws-491da667
   namespace: fusefs
   labels:
     app.kubernetes.io/name: files
@@ -2015,7 +2062,6 @@ spec:
           env:
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
           resources:
             limits:
               memory: 256Mi
@@ -2039,7 +2085,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: fusefs-files-store-other-8c4546ea
+  name: fusefs-files-store-other-f1d29ccb
   namespace: fusefs
   labels:
     app.kubernetes.io/name: files
@@ -2086,7 +2132,6 @@ spec:
           env:
             - {name: FUSEFS_MASTER, value: "fusefs-files-master-0.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-1.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-2.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-3.fusefs-files-master.fusefs.svc.k8s.example.com:7000,fusefs-files-master-4.fusefs-files-master.fusefs.svc.k8s.example.com:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
           resources:
             limits:
               memory: 256Mi
@@ -2153,6 +2198,10 @@ spec:
     - port: grpc
       path: /metrics
       interval: 30s
+      scheme: https
+      tlsConfig:
+        serverName: fusefs
+        ca: {configMap: {name: fusefs-files-ca, key: ca.crt}}
       authorization:
         type: Bearer
         credentials: {name: fusefs-files-metrics, key: token} # it opens nothing else
@@ -2182,6 +2231,10 @@ spec:
     - port: grpc
       path: /metrics
       interval: 30s
+      scheme: https
+      tlsConfig:
+        serverName: fusefs
+        ca: {configMap: {name: fusefs-files-ca, key: ca.crt}}
       authorization:
         type: Bearer
         credentials: {name: fusefs-files-metrics, key: token} # it opens nothing else
@@ -2211,6 +2264,8 @@ spec:
     - port: metrics
       path: /metrics
       interval: 30s
+      scheme: https
+      tlsConfig: {insecureSkipVerify: true} # the driver has no certificate of the cluster, and makes its own
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
@@ -2237,6 +2292,8 @@ spec:
     - port: metrics
       path: /metrics
       interval: 30s
+      scheme: https
+      tlsConfig: {insecureSkipVerify: true} # the driver has no certificate of the cluster, and makes its own
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -2423,7 +2480,7 @@ spec:
             summary: Background job {{ $labels.name }} of server {{ $labels.instance }} keeps failing or has panicked.
             runbook: docs/troubleshooting.md#fusefsjobfailing
         - alert: FusefsFault
-          expr: fusefs_problems{key!~"space|memory|disk|objects|job"} > 0
+          expr: fusefs_problems{key!~"space|memory|disk|objects|job|plain-text|insecure"} > 0
           for: 30m
           labels: {severity: warning}
           annotations:

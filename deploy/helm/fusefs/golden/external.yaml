@@ -224,6 +224,21 @@ metadata:
     helm.sh/chart: fusefs-0.1.0
 automountServiceAccountToken: false
 ---
+# The csi-controller writes the CA of the cluster token here, as ca.crt.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: fusefs-ca
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+---
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
@@ -316,6 +331,22 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: fusefs-c
 subjects:
   - {kind: ServiceAccount, name: fusefs-csi-node, namespace: fusefs}
 ---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: fusefs-ca
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+rules:
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [fusefs-ca], verbs: [get, update]}
+---
 # Leader election of the sidecars, and what the driver has to know of its node plugins.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -375,6 +406,23 @@ metadata:
     helm.sh/chart: fusefs-0.1.0
 rules:
   - {apiGroups: [""], resources: [pods], verbs: [get, list, watch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: fusefs-ca
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: fusefs-ca}
+subjects:
+  - {kind: ServiceAccount, name: fusefs-csi-controller, namespace: fusefs}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -498,7 +546,6 @@ spec:
             - {name: FUSEFS_LOG_JSON, value: "true"}
             - {name: FUSEFS_MASTER, value: "10.0.0.1:7000,10.0.0.2:7000,[fd00::3]:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
@@ -581,10 +628,10 @@ spec:
         - name: tmp
           emptyDir: {medium: Memory, sizeLimit: 8Mi}
         - name: token
-          secret:
-            secretName: fusefs-token
+          projected:
             defaultMode: 288 # 0440
-            items: [{key: token, path: token}]
+            sources:
+              - secret: {name: fusefs-token, items: [{key: token, path: token}]}
         - name: api
           projected:
             defaultMode: 292 # 0444
@@ -732,6 +779,7 @@ spec:
             - csi
             - --mode=controller
             - --endpoint=unix:///csi/csi.sock
+            - --ca-config-map=fusefs-ca
             - --runtime=pod
             - --fuse-namespace=fusefs-fuse
             - --fuse-image=ghcr.io/fusefs/fusefs:0.1.0
@@ -748,7 +796,6 @@ spec:
             - {name: FUSEFS_LOG_JSON, value: "true"}
             - {name: FUSEFS_MASTER, value: "10.0.0.1:7000,10.0.0.2:7000,[fd00::3]:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
           # Patient: a driver that is only slow on a busy node gets no faster by a restart.
@@ -773,7 +820,7 @@ spec:
             - {name: token, mountPath: /etc/fusefs/token, readOnly: true}
             - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         - name: provisioner
-          image: "registry.k8s.io/sig-storage/csi-provisioner:v6.3.0"
+          image: "registry.k8s.io/sig-storage/csi-provisioner:v6.4.1"
           imagePullPolicy: IfNotPresent
           args:
             - --csi-address=/csi/csi.sock
@@ -824,7 +871,7 @@ spec:
             - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         # Volumes grow while they are in use, so the resizer need not know which pods use them.
         - name: resizer
-          image: "registry.k8s.io/sig-storage/csi-resizer:v2.2.0"
+          image: "registry.k8s.io/sig-storage/csi-resizer:v2.3.1"
           imagePullPolicy: IfNotPresent
           args:
             - --csi-address=/csi/csi.sock

@@ -288,6 +288,21 @@ metadata:
     helm.sh/chart: fusefs-0.1.0
 automountServiceAccountToken: false
 ---
+# The master writes the CA of the cluster token here, as ca.crt.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: fusefs-ca
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+---
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
@@ -380,6 +395,22 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: fusefs-c
 subjects:
   - {kind: ServiceAccount, name: fusefs-csi-node, namespace: fusefs}
 ---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: fusefs-ca
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+rules:
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [fusefs-ca], verbs: [get, update]}
+---
 # Leader election of the sidecars, and what the driver has to know of its node plugins.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -402,6 +433,23 @@ rules:
     verbs: [get, update, patch]
   # One controller at a time looks after claims.
   - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [fusefs-controller], verbs: [get, watch, update, patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: fusefs-ca
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: fusefs-ca}
+subjects:
+  - {kind: ServiceAccount, name: fusefs-master, namespace: fusefs}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -538,7 +586,6 @@ spec:
             - {name: FUSEFS_LOG_JSON, value: "true"}
             - {name: FUSEFS_MASTER, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-1.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-2.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
@@ -621,10 +668,12 @@ spec:
         - name: tmp
           emptyDir: {medium: Memory, sizeLimit: 8Mi}
         - name: token
-          secret:
-            secretName: fusefs-token
+          projected:
             defaultMode: 288 # 0440
-            items: [{key: token, path: token}]
+            sources:
+              - secret: {name: fusefs-token, items: [{key: token, path: token}]}
+              # The pod starts when the CA has been published.
+              - configMap: {name: fusefs-ca, items: [{key: ca.crt, path: ca.crt}]}
         - name: api
           projected:
             defaultMode: 292 # 0444
@@ -853,7 +902,6 @@ spec:
             - {name: FUSEFS_LOG_JSON, value: "true"}
             - {name: FUSEFS_MASTER, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-1.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-2.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
           # Patient: a driver that is only slow on a busy node gets no faster by a restart.
@@ -878,7 +926,7 @@ spec:
             - {name: token, mountPath: /etc/fusefs/token, readOnly: true}
             - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         - name: provisioner
-          image: "registry.k8s.io/sig-storage/csi-provisioner:v6.3.0"
+          image: "registry.k8s.io/sig-storage/csi-provisioner:v6.4.1"
           imagePullPolicy: IfNotPresent
           args:
             - --csi-address=/csi/csi.sock
@@ -929,7 +977,7 @@ spec:
             - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         # Volumes grow while they are in use, so the resizer need not know which pods use them.
         - name: resizer
-          image: "registry.k8s.io/sig-storage/csi-resizer:v2.2.0"
+          image: "registry.k8s.io/sig-storage/csi-resizer:v2.3.1"
           imagePullPolicy: IfNotPresent
           args:
             - --csi-address=/csi/csi.sock
@@ -1067,8 +1115,8 @@ spec:
             - {name: FUSEFS_ADVERTISE, value: "$(POD_NAME).fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_PEERS, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-1.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-2.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_CREDENTIALS_DIR, value: /etc/fusefs/credentials}
+            - {name: FUSEFS_CA_CONFIG_MAP, value: fusefs-ca}
           ports:
             - {name: grpc, containerPort: 7000, protocol: TCP}
           # Replaying a long log takes its time.
@@ -1100,6 +1148,7 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: token, mountPath: /etc/fusefs/token, readOnly: true}
+            - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
             - {name: store-main, mountPath: /etc/fusefs/credentials/main, readOnly: true}
       volumes:
         - name: token
@@ -1107,6 +1156,13 @@ spec:
             secretName: fusefs-token
             defaultMode: 288 # 0440
             items: [{key: token, path: token}]
+        - name: api
+          projected:
+            defaultMode: 292 # 0444
+            sources:
+              - serviceAccountToken: {path: token, expirationSeconds: 3607}
+              - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
+              - downwardAPI: {items: [{path: namespace, fieldRef: {apiVersion: v1, fieldPath: metadata.namespace}}]}
         - name: store-main
           secret:
             secretName: s3-main
@@ -1209,7 +1265,6 @@ spec:
             - {name: FUSEFS_ADVERTISE, value: "$(POD_NAME).fusefs-metanode.fusefs.svc.cluster.local:7001"}
             - {name: FUSEFS_MASTER, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-1.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-2.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_HOST, valueFrom: {fieldRef: {fieldPath: "spec.nodeName"}}}
             - {name: FUSEFS_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             - {name: FUSEFS_MEMORY, valueFrom: {resourceFieldRef: {resource: limits.memory, divisor: "1"}}}
@@ -1269,7 +1324,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: fusefs-store-main-a99ecb0e
+  name: fusefs-store-main-6dea5c40
   namespace: fusefs
   labels:
     app.kubernetes.io/name: fusefs
@@ -1313,7 +1368,6 @@ spec:
           env:
             - {name: FUSEFS_MASTER, value: "fusefs-master-0.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-1.fusefs-master.fusefs.svc.cluster.local:7000,fusefs-master-2.fusefs-master.fusefs.svc.cluster.local:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
           resources:
             limits:
               memory: 256Mi

@@ -382,6 +382,21 @@ stringData:
   access_key: "rootkey"
   secret_key: "rootsecret"
 ---
+# The master writes the CA of the cluster token here, as ca.crt.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: fs-ca
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -626,6 +641,22 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: fs-csi-n
 subjects:
   - {kind: ServiceAccount, name: fs-csi-node, namespace: fusefs}
 ---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: fs-ca
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+rules:
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [fs-ca], verbs: [get, update]}
+---
 # Leader election of the sidecars, and what the driver has to know of its node plugins.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -685,6 +716,23 @@ metadata:
     helm.sh/chart: fusefs-0.1.0
 rules:
   - {apiGroups: [""], resources: [pods], verbs: [get, list, watch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: fs-ca
+  namespace: fusefs
+  labels:
+    app.kubernetes.io/name: fusefs
+    app.kubernetes.io/instance: fusefs
+    app.kubernetes.io/component: tls
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: fusefs
+    helm.sh/chart: fusefs-0.1.0
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: fs-ca}
+subjects:
+  - {kind: ServiceAccount, name: fs-master, namespace: fusefs}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -1006,7 +1054,6 @@ spec:
             - {name: FUSEFS_LOG_JSON, value: "true"}
             - {name: FUSEFS_MASTER, value: "10.96.0.51:7000,10.96.0.52:7000,10.96.0.53:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
@@ -1093,6 +1140,8 @@ spec:
             defaultMode: 288 # 0440
             sources:
               - serviceAccountToken: {path: token, audience: csi.fusefs.io, expirationSeconds: 3607}
+              # The pod starts when the CA has been published.
+              - configMap: {name: fs-ca, items: [{key: ca.crt, path: ca.crt}]}
         - name: api
           projected:
             defaultMode: 292 # 0444
@@ -1256,7 +1305,6 @@ spec:
             - {name: FUSEFS_LOG_JSON, value: "true"}
             - {name: FUSEFS_MASTER, value: "10.96.0.51:7000,10.96.0.52:7000,10.96.0.53:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
           # Patient: a driver that is only slow on a busy node gets no faster by a restart.
@@ -1281,7 +1329,7 @@ spec:
             - {name: token, mountPath: /etc/fusefs/token, readOnly: true}
             - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         - name: provisioner
-          image: "registry.k8s.io/sig-storage/csi-provisioner:v6.3.0"
+          image: "registry.k8s.io/sig-storage/csi-provisioner:v6.4.1"
           imagePullPolicy: IfNotPresent
           args:
             - --csi-address=/csi/csi.sock
@@ -1332,7 +1380,7 @@ spec:
             - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
         # Volumes grow while they are in use, so the resizer need not know which pods use them.
         - name: resizer
-          image: "registry.k8s.io/sig-storage/csi-resizer:v2.2.0"
+          image: "registry.k8s.io/sig-storage/csi-resizer:v2.3.1"
           imagePullPolicy: IfNotPresent
           args:
             - --csi-address=/csi/csi.sock
@@ -1484,9 +1532,9 @@ spec:
             - {name: FUSEFS_CONFIG, value: /etc/fusefs/config/$(POD_NAME).toml}
             - {name: FUSEFS_PEERS, value: "10.96.0.51:7000,10.96.0.52:7000,10.96.0.53:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_CREDENTIALS_DIR, value: /etc/fusefs/credentials}
             - {name: FUSEFS_INSECURE_STORES, value: "true"}
+            - {name: FUSEFS_CA_CONFIG_MAP, value: fs-ca}
             - {name: FUSEFS_NODE_ACCOUNT, value: "fusefs:fs-csi-node"}
           ports:
             - {name: grpc, containerPort: 7000, protocol: TCP}
@@ -1639,7 +1687,6 @@ spec:
             - {name: FUSEFS_CONFIG, value: /etc/fusefs/config/$(POD_NAME).toml}
             - {name: FUSEFS_MASTER, value: "10.96.0.51:7000,10.96.0.52:7000,10.96.0.53:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
             - {name: FUSEFS_HOST, valueFrom: {fieldRef: {fieldPath: "spec.nodeName"}}}
             - {name: FUSEFS_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             - {name: FUSEFS_MEMORY, valueFrom: {resourceFieldRef: {resource: limits.memory, divisor: "1"}}}
@@ -1690,7 +1737,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: fs-store-main-1f71d521
+  name: fs-store-main-c1dc9636
   namespace: fusefs
   labels:
     app.kubernetes.io/name: fusefs
@@ -1733,7 +1780,6 @@ spec:
           env:
             - {name: FUSEFS_MASTER, value: "10.96.0.51:7000,10.96.0.52:7000,10.96.0.53:7000"}
             - {name: FUSEFS_TOKEN_FILE, value: /etc/fusefs/token/token}
-            - {name: FUSEFS_INSECURE, value: "true"}
           resources:
             limits:
               memory: 256Mi

@@ -167,7 +167,7 @@ groups:
           summary: Background job {{ $labels.name }} of server {{ $labels.instance }} keeps failing or has panicked.
           runbook: docs/troubleshooting.md#fusefsjobfailing
       - alert: FusefsFault
-        expr: fusefs_problems{key!~"space|memory|disk|objects|job"} > 0
+        expr: fusefs_problems{key!~"space|memory|disk|objects|job|plain-text|insecure"} > 0
         for: 30m
         labels: {severity: warning}
         annotations:

@@ -54,6 +54,24 @@ app.kubernetes.io/part-of: fusefs
 {{ .Values.tls.existingSecret | default (printf "%s-tls" (include "fusefs.fullname" .)) }}
 {{- end }}
 
+{{/* Who publishes the token's CA in the ConfigMap NAME-ca: master, csi-controller, or nobody. */}}
+{{- define "fusefs.caPublisher" -}}
+{{- if eq .Values.tls.mode "auto" }}
+{{- if .Values.masters.enabled }}master{{ else if .Values.csi.enabled }}csi-controller{{ end }}
+{{- end }}
+{{- end }}
+
+{{- define "fusefs.mastersUseApi" -}}
+{{- if or (include "fusefs.mastersCheckNodes" .) (eq (include "fusefs.caPublisher" .) "master") }}true{{ end }}
+{{- end }}
+
+{{/* Helm 4 waits until all pods of a DaemonSet are updated, which those of the keeper never are by themselves. */}}
+{{- define "fusefs.keeperImage" -}}
+{{- $running := lookup "apps/v1" "DaemonSet" .Release.Namespace (printf "%s-keeper" (include "fusefs.fullname" .)) }}
+{{- if and $running (not .Values.keeper.upgrade) }}{{ (first $running.spec.template.spec.containers).image }}
+{{- else }}{{ include "fusefs.image" . }}{{ end }}
+{{- end }}
+
 {{/* Whether plain text is wanted. */}}
 {{- define "fusefs.insecureEnv" -}}
 {{- if has .Values.tls.mode (list "plain" "optional") }}
@@ -159,16 +177,21 @@ follow one upgrade after the masters have learnt to check them. */}}
 
 {{/* What the node plugin has in place of the token: a token by which masters see the node that its pod runs on. */}}
 {{- define "fusefs.nodeTokenVolume" -}}
-{{- if eq (include "fusefs.nodeCredential" .) "cluster" }}{{ include "fusefs.tokenVolume" . }}{{ else -}}
 - name: token
   projected:
     defaultMode: 288 # 0440
     sources:
+      {{- if eq (include "fusefs.nodeCredential" .) "cluster" }}
+      - secret: {name: {{ include "fusefs.tokenSecret" . }}, items: [{key: {{ .Values.token.key }}, path: token}]}
+      {{- else }}
       - serviceAccountToken: {path: token, audience: csi.fusefs.io, expirationSeconds: 3607}
+      {{- end }}
       {{- if has .Values.tls.mode (list "optional" "required") }}
       - secret: {name: {{ include "fusefs.tlsSecret" . }}, items: [{key: ca.crt, path: ca.crt}]}
+      {{- else if and (eq .Values.tls.mode "auto") (or .Values.masters.enabled (ne (include "fusefs.nodeCredential" .) "cluster")) }}
+      # The pod starts when the CA has been published.
+      - configMap: {name: {{ include "fusefs.fullname" . }}-ca, items: [{key: ca.crt, path: ca.crt}]}
       {{- end }}
-{{- end }}
 {{- end }}
 
 {{/* Whether monitoring has a token of its own. Tools that render without a cluster would make another random one each time. They have

@@ -174,6 +174,9 @@ spec:
             {{- if $root.Values.tls.insecureStores }}
             - {name: FUSEFS_INSECURE_STORES, value: "true"}
             {{- end }}
+            {{- if include "fusefs.caPublisher" $root }}
+            - {name: FUSEFS_CA_CONFIG_MAP, value: {{ $full }}-ca}
+            {{- end }}
             {{- if include "fusefs.mastersCheckNodes" $root }}
             - {name: FUSEFS_NODE_ACCOUNT, value: "{{ $ns }}:{{ $full }}-csi-node"}
             {{- end }}
@@ -230,7 +233,7 @@ spec:
             - {name: metrics, mountPath: /etc/fusefs/metrics, readOnly: true}
             {{- end }}
             {{- if eq $role "master" }}
-            {{- if include "fusefs.mastersCheckNodes" $root }}
+            {{- if include "fusefs.mastersUseApi" $root }}
             {{- include "fusefs.apiMount" $root | nindent 12 }}
             {{- end }}
             {{- range include "fusefs.keySecrets" $root | fromJsonArray }}
@@ -257,7 +260,7 @@ spec:
           secret: {secretName: {{ $full }}-metrics, defaultMode: 288, items: [{key: token, path: token}]} # 0440
         {{- end }}
         {{- if eq $role "master" }}
-        {{- if include "fusefs.mastersCheckNodes" $root }}
+        {{- if include "fusefs.mastersUseApi" $root }}
         {{- include "fusefs.apiVolume" $root | nindent 8 }}
         {{- end }}
         {{- range include "fusefs.keySecrets" $root | fromJsonArray }}

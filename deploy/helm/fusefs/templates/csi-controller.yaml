@@ -47,6 +47,9 @@ spec:
             - csi
             - --mode=controller
             - --endpoint=unix:///csi/csi.sock
+            {{- if eq (include "fusefs.caPublisher" .) "csi-controller" }}
+            - --ca-config-map={{ $full }}-ca
+            {{- end }}
             {{- with .Values.csi.capacityPool }}
             - --capacity-pool={{ . }}
             {{- end }}
@@ -148,7 +151,7 @@ spec:
             {{- include "fusefs.apiMount" . | nindent 12 }}
         {{- if include "fusefs.snapshots" . }}
         - name: snapshotter
-          {{- include "fusefs.sidecar" (dict "root" $ "name" "snapshotter" "args" (concat (list "--timeout=120s") $elect)) | nindent 10 }}
+          {{- include "fusefs.sidecar" (dict "root" $ "name" "snapshotter" "args" (concat (list "--timeout=120s" "--feature-gates=CSIVolumeGroupSnapshot=false") $elect)) | nindent 10 }}
           volumeMounts:
             - {name: csi, mountPath: /csi}
             {{- include "fusefs.apiMount" . | nindent 12 }}

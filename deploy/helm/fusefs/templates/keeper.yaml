@@ -41,7 +41,7 @@ spec:
         {{- include "fusefs.seLinuxOptions" . | nindent 8 }}
       containers:
         - name: keeper
-          image: {{ include "fusefs.image" . | quote }}
+          image: {{ include "fusefs.keeperImage" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [node-keeper, "--socket={{ .Values.nodeStatePath }}/keeper/keeper.sock"]
           env:

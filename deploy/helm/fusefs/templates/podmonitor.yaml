@@ -24,14 +24,18 @@ spec:
     - port: {{ hasPrefix "csi-" $role | ternary "metrics" "grpc" }}
       path: /metrics
       interval: {{ $.Values.podMonitor.interval }}
-      {{- if has $.Values.tls.mode (list "optional" "required") }}
+      {{- if ne $.Values.tls.mode "plain" }}
       scheme: https
       {{- if hasPrefix "csi-" $role }}
       tlsConfig: {insecureSkipVerify: true} # the driver has no certificate of the cluster, and makes its own
       {{- else }}
       tlsConfig:
         serverName: fusefs
+        {{- if eq $.Values.tls.mode "auto" }}
+        ca: {configMap: {name: {{ $full }}-ca, key: ca.crt}}
+        {{- else }}
         ca: {secret: {name: {{ include "fusefs.tlsSecret" $ }}, key: ca.crt}}
+        {{- end }}
       {{- end }}
       {{- end }}
       {{- if not (hasPrefix "csi-" $role) }}

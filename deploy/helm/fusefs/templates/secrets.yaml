@@ -2,10 +2,9 @@
 {{- if not .Values.token.existingSecret }}
 {{- $name := include "fusefs.tokenSecret" . }}
 {{- $old := lookup "v1" "Secret" .Release.Namespace $name }}
-{{- $value := .Values.token.value }}
-{{- if not $value }}
-{{- with $old }}{{ $value = index (.data | default dict) $.Values.token.key | default "" | b64dec }}{{ end }}
-{{- end }}
+{{- $is_set := and $old (hasKey ($old.data | default dict) .Values.token.key) }}
+{{- /* A generated token stays out of the release's manifests, or `helm rollback` would undo its rotation. So a hook creates the
+Secret, and later revisions adopt it without its data. */}}
 apiVersion: v1
 kind: Secret
 metadata:
@@ -13,9 +12,20 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "fusefs.labels" (dict "root" $ "component" "token") | nindent 4 }}
+  {{- if not .Values.token.value }}
+  annotations:
+    helm.sh/resource-policy: keep
+    {{- if not $old }}
+    helm.sh/hook: pre-install,pre-upgrade
+    meta.helm.sh/release-name: {{ .Release.Name }}
+    meta.helm.sh/release-namespace: {{ .Release.Namespace }}
+    {{- end }}
+  {{- end }}
 type: Opaque
+{{- if or .Values.token.value (not $is_set) }}
 stringData:
-  {{ .Values.token.key }}: {{ $value | default (randAlphaNum 44) | quote }}
+  {{ .Values.token.key }}: {{ .Values.token.value | default (randAlphaNum 44) | quote }}
+{{- end }}
 {{- end }}
 {{- if and (or .Values.masters.enabled .Values.metanodes.enabled) (include "fusefs.ownMetricsToken" .) }}
 {{- $known := lookup "v1" "Secret" .Release.Namespace (printf "%s-metrics" $full) }}

@@ -10,7 +10,7 @@
 {{- with .sseKey }}{{ $args = append $args (printf "--sse-key=%s" .) }}{{ end }}
 {{- with .compress }}{{ $args = append $args (printf "--compress=%s" .) }}{{ end }}
 {{- with .keySecrets }}
-{{- if ne $.Values.tls.mode "required" }}{{ fail "keySecrets of a store needs tls.mode: required" }}{{ end }}
+{{- if include "fusefs.insecureEnv" $ }}{{ fail "keySecrets of a store needs tls.mode: auto or required" }}{{ end }}
 {{- $args = append $args (printf "--encrypt=%s" (first .)) }}
 {{- if rest . }}{{ $args = append $args "--rekey" }}{{ end }}
 {{- end }}

@@ -111,11 +111,11 @@ impl ClusterState {
         Ok(ClusterOutcome::Ok)
     }
 
-    pub(super) fn set_signing(&mut self, store: StoreId, is_signed: bool) -> Applied {
+    pub(super) fn set_signing(&mut self, store: StoreId, access: fusefs_types::cluster::MountAccess) -> Applied {
         let Some(record) = self.stores.get_mut(&store) else {
             return reject(FsError::NotFound, format!("no store number {store}"));
         };
-        record.probe = fusefs_types::cluster::with_signing(record.probe.clone(), Some(is_signed));
+        record.probe = fusefs_types::cluster::with_signing(record.probe.clone(), Some(access));
         Ok(ClusterOutcome::Ok)
     }
 

@@ -6,6 +6,11 @@ use fusefs_types::{FsError, VolumeId, auth::AccessRole, limits};
 use std::collections::BTreeSet;
 
 impl ClusterState {
+    pub(super) fn allow_plain_text(&mut self, is_allowed: bool) -> Applied {
+        self.plain_text = Some(is_allowed && self.plain_text != Some(false));
+        Ok(ClusterOutcome::Ok)
+    }
+
     pub(super) fn add_token(&mut self, token: &AccessRecord) -> Applied {
         let claim = &token.claim;
         if claim.id == 0 || self.tokens.contains_key(&claim.id) {

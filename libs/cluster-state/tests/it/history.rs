@@ -601,8 +601,8 @@ proptest! {
 fn newer_snapshots_ask_for_an_upgrade() {
     let mut bytes = Vec::new();
     ClusterState::new().write_to(&mut bytes).unwrap();
-    bytes[4] = 14;
-    assert!(matches!(ClusterState::read_from(&mut &bytes[..]), Err(SnapshotError::UpgradeNeeded(14))));
+    bytes[4] = 15;
+    assert!(matches!(ClusterState::read_from(&mut &bytes[..]), Err(SnapshotError::UpgradeNeeded(15))));
 }
 
 /// The format on disk: a change of these numbers is a new version, not an edit.

@@ -103,8 +103,22 @@ fn the_token_of_a_session_is_in_checkpoints_and_outlasts_its_expiry_in_a_full_ta
     let later = AccessRecord { made_s: 1_000, ..record(10_000, 1_001) };
     assert_eq!((refused(&mut s, later), s.tokens().count()), (None, 2));
     log(&mut s, ClusterCommand::RevokeToken(1));
-    assert_eq!((s.suspended().contains(&session), reread(&s)), (true, 13));
+    assert_eq!((s.suspended().contains(&session), reread(&s)), (true, 14));
     assert_eq!(s.apply(&open).unwrap_err().error, FsError::Unauthenticated, "it was admitted before the revocation");
     log(&mut s, ClusterCommand::ExpireSession((session, 2)));
     assert!(s.suspended().is_empty() && s.tokens_in_use().is_empty());
+}
+
+/// Checks: PROTOCOL 110.
+#[test]
+fn a_refusal_of_plain_text_is_final_and_in_the_snapshot() {
+    let mut s = ClusterState::new();
+    assert!(s.apply(&ClusterCommand::AllowPlainText(true)).is_err(), "an earlier master would stop at it");
+    s.apply(&ClusterCommand::SetLevel(fusefs_cluster_state::level::PLAIN_TEXT)).unwrap();
+    for (asked, expected) in [(true, true), (false, false), (true, false)] {
+        s.apply(&ClusterCommand::decode(&ClusterCommand::AllowPlainText(asked).encode()).unwrap()).unwrap();
+        let mut snapshot = Vec::new();
+        s.write_to(&mut snapshot).unwrap();
+        assert_eq!(ClusterState::read_from(&mut &snapshot[..]).unwrap().plain_text(), Some(expected));
+    }
 }

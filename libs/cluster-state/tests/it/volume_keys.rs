@@ -117,11 +117,12 @@ fn a_marker_is_required_only_once_it_is_recorded_which_survives_a_snapshot() {
 fn signing_outlasts_a_probe_that_began_earlier_and_a_snapshot() {
     let mut s = with_bucket();
     log(&mut s, ClusterCommand::SetLevel(fusefs_cluster_state::level::SIGNED_URLS));
-    log(&mut s, ClusterCommand::SetSigning((STORE, false)));
+    use fusefs_types::cluster::MountAccess::{Keys, Relayed};
+    log(&mut s, ClusterCommand::SetSigning((STORE, Keys)));
     let outdated = s.store(STORE).unwrap().probe.clone();
-    log(&mut s, ClusterCommand::decode(&ClusterCommand::SetSigning((STORE, true)).encode()).unwrap());
+    log(&mut s, ClusterCommand::decode(&ClusterCommand::SetSigning((STORE, Relayed)).encode()).unwrap());
     log(&mut s, ClusterCommand::SetProbe((STORE, outdated)));
     let mut snapshot = Vec::new();
     s.write_to(&mut snapshot).unwrap();
-    assert_eq!(ClusterState::read_from(&mut &snapshot[..]).unwrap().store(STORE).unwrap().signing(), Some(true));
+    assert_eq!(ClusterState::read_from(&mut &snapshot[..]).unwrap().store(STORE).unwrap().signing(), Some(Relayed));
 }

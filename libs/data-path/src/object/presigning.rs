@@ -3,7 +3,7 @@
 use super::{StoreError, signing::Presigner};
 use fusefs_types::{
     Clock,
-    cluster::{StoreCredentials, StoreRecord},
+    cluster::{MountAccess, StoreCredentials, StoreRecord},
 };
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub fn presigner(_: &StoreRecord, _: &StoreCredentials, _: Arc<dyn Clock>) -> Re
     Err(StoreError::Config("this build has no S3 support; build with --features s3".into()))
 }
 
-/// Checks that the store takes signed URLs, and that the URL of an upload cannot be used to copy another object.
+/// Checks that the store takes signed URLs, and whether the URL of an upload can be used to copy another object.
 /// `nonce` is as in [`super::probe()`].
 #[cfg(feature = "s3")]
 pub async fn check_signed_urls(
@@ -31,7 +31,7 @@ pub async fn check_signed_urls(
     c: &StoreCredentials,
     clock: Arc<dyn Clock>,
     nonce: u64,
-) -> Result<(), StoreError> {
+) -> Result<MountAccess, StoreError> {
     super::s3::url_probe::check(r, c, presigner(r, c, clock)?, super::probe::PROBE_TIMEOUTS, nonce).await
 }
 
@@ -42,6 +42,6 @@ pub async fn check_signed_urls(
     c: &StoreCredentials,
     clock: Arc<dyn Clock>,
     _: u64,
-) -> Result<(), StoreError> {
-    presigner(r, c, clock).map(drop)
+) -> Result<MountAccess, StoreError> {
+    presigner(r, c, clock).map(|_| MountAccess::Keys)
 }

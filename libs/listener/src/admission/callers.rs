@@ -6,6 +6,7 @@ use super::{
     book::CredentialOwner,
     load::{RequestLoad, room},
     owner,
+    tolerated::{Tolerated, kind_of_owner},
 };
 use crate::peer_auth::admits;
 use async_trait::async_trait;
@@ -80,9 +81,11 @@ impl Callers {
     /// Takes a connection behind its first bytes. `end`: what ends it while its caller is unauthenticated.
     pub(super) fn take(&self, stream: WireStream, connection: Arc<Connection>, end: CancellationToken) {
         let own = self.clone();
+        let refused = connection.tolerated.as_ref().map(Tolerated::end).unwrap_or_default();
         self.tasks.spawn(async move {
             tokio::select! {
                 biased;
+                () = refused.cancelled() => {}
                 () = own.cut.cancelled() => {}
                 () = own.meet(stream, connection, end) => {}
             }
@@ -161,6 +164,7 @@ impl Callers {
 /// Takes note of whose connection it is.
 fn known(connection: &Connection, owner: CredentialOwner) -> Result<(), Refused> {
     connection.shows(owner);
+    connection.note_plain_text(kind_of_owner(owner));
     if connection.is_known() { Ok(()) } else { Err((CallRefusal::Busy, "there are too many connections")) }
 }
 

@@ -9,6 +9,7 @@ mod load;
 mod origin;
 mod panics;
 mod stream;
+mod tolerated;
 
 pub use callers::{CallServices, Operations, Peers};
 
@@ -22,7 +23,7 @@ use fusefs_types::{
     ops::Envelope,
 };
 use fusefs_wire::{
-    WireStream,
+    Networking, WireStream,
     framed::{Speech, speech},
 };
 use futures::{
@@ -42,6 +43,7 @@ use std::{
 use stream::{ConnectionInfo, ConnectionStream, UnauthenticatedPace};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tolerated::{Tolerated, kind_of_owner, kind_of_path};
 use tonic::{
     Status,
     body::Body,
@@ -88,6 +90,7 @@ struct Connection {
     known: OnceLock<CredentialOwner>,
     /// What the last request showed in its head, and who sent it.
     sender: Mutex<Option<(HeaderValue, CredentialOwner)>>,
+    tolerated: Option<Tolerated>,
 }
 
 impl Connection {
@@ -111,6 +114,10 @@ impl Connection {
             sender
         });
         Some(sender).filter(|sender| *sender != CredentialOwner::Cluster)
+    }
+
+    fn note_plain_text(&self, kind: &'static str) {
+        self.tolerated.iter().for_each(|tolerated| tolerated.note(kind));
     }
 
     fn shows(&self, owner: CredentialOwner) {
@@ -200,7 +207,9 @@ impl Admission {
         let _ticking = AbortOnDropHandle::new(tokio::spawn(self.clone().tick()));
         let all = callers.clone();
         // A silent one keeps no other waiting.
-        let guests = connections.map(move |stream| self.clone().hear(stream, all.clone())).buffer_unordered(usize::MAX);
+        let networking = connections.networking().clone();
+        let hear = move |stream| self.clone().hear(stream, networking.clone(), all.clone());
+        let guests = connections.map(hear).buffer_unordered(usize::MAX);
         let stop = async {
             stop.await;
             callers.stop();
@@ -227,12 +236,17 @@ impl Admission {
     }
 
     /// Waits for the first bytes of a connection. None: it is not a connection for HTTP.
-    async fn hear(self, stream: io::Result<WireStream>, callers: Callers) -> Option<io::Result<ConnectionStream>> {
+    async fn hear(
+        self,
+        stream: io::Result<WireStream>,
+        networking: Networking,
+        callers: Callers,
+    ) -> Option<io::Result<ConnectionStream>> {
         let mut stream = match stream {
             Ok(stream) => stream,
             Err(e) => return Some(Err(e)),
         };
-        let (connection, end) = self.connection();
+        let (connection, end) = self.connection(Tolerated::of(&networking, &stream));
         let first = tokio::select! {
             biased;
             () = end.cancelled(), if !connection.is_known() => return None,
@@ -274,10 +288,12 @@ where
             return Either::Right(ready(Ok(refusal)).boxed());
         }
         request.extensions_mut().insert(tcp); // tonic looks for it there
+        let plain_kind = connection.tolerated.as_ref().and_then(|_| kind_of_path(request.uri().path()));
         if !connection.is_known()
             && let Some(owner) = shown(&connection.admission.tokens, request.headers())
         {
             connection.shows(owner);
+            connection.note_plain_text(plain_kind.unwrap_or(kind_of_owner(owner)));
         }
         if connection.is_known() {
             let Some(caller) = connection.limited(&request) else { return Either::Left(self.0.call(request)) };
@@ -292,7 +308,12 @@ where
             number: connection.admission.book.lock().ask(connection.number),
         };
         let reply = self.0.call(request.map(|body| bounded(body, connection.clone())));
-        let held = |reply: Response<Body>| reply.map(|body| until_sent(body, asked));
+        let held = move |reply: Response<Body>| {
+            if let Some(kind) = plain_kind.filter(|_| reply.status().is_success()) {
+                connection.note_plain_text(kind);
+            }
+            reply.map(|body| until_sent(body, asked))
+        };
         Either::Right(reply.map(|reply| reply.map(held)).boxed())
     }
 }

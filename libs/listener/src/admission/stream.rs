@@ -1,6 +1,6 @@
 //! A connection that can be ended while its caller is unauthenticated, and is read slowly until then.
 
-use super::{Admission, Connection};
+use super::{Admission, Connection, tolerated::Tolerated};
 use bytes::{Buf, Bytes};
 use fusefs_wire::WireStream;
 use parking_lot::Mutex;
@@ -49,6 +49,8 @@ pub(super) struct ConnectionStream {
     begun: Bytes,
     connection: Arc<Connection>,
     end: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// Ends it also if its caller is known.
+    refused: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     /// Bytes since the last turn of other tasks.
     brought: usize,
     /// Until its next turn.
@@ -64,10 +66,10 @@ pub(super) struct ConnectionInfo {
 
 impl Admission {
     /// A new connection, and what ends it.
-    pub(super) fn connection(&self) -> (Arc<Connection>, CancellationToken) {
+    pub(super) fn connection(&self, tolerated: Option<Tolerated>) -> (Arc<Connection>, CancellationToken) {
         let (number, end) = self.0.book.lock().enter();
         let (known, sender) = (OnceLock::new(), Mutex::default());
-        (Arc::new(Connection { admission: self.0.clone(), number, known, sender }), end)
+        (Arc::new(Connection { admission: self.0.clone(), number, known, sender, tolerated }), end)
     }
 }
 
@@ -77,12 +79,23 @@ impl ConnectionStream {
         begun: Bytes,
         (connection, end): (Arc<Connection>, CancellationToken),
     ) -> ConnectionStream {
-        ConnectionStream { stream, begun, connection, end: Box::pin(end.cancelled_owned()), brought: 0, pause: None }
+        let refused = connection.tolerated.as_ref().map(|tolerated| Box::pin(tolerated.end().cancelled_owned()));
+        ConnectionStream {
+            stream,
+            begun,
+            connection,
+            end: Box::pin(end.cancelled_owned()),
+            refused,
+            brought: 0,
+            pause: None,
+        }
     }
 
-    /// Returns an error when this unauthenticated client has taken too long, or another one needs its place.
+    /// Returns an error when this unauthenticated client has taken too long, or another one needs its place,
+    /// or when plain text is no longer allowed.
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        if !self.connection.is_known() && self.end.as_mut().poll(cx).is_ready() {
+        let is_refused = self.refused.as_mut().is_some_and(|refused| refused.as_mut().poll(cx).is_ready());
+        if is_refused || (!self.connection.is_known() && self.end.as_mut().poll(cx).is_ready()) {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
         Ok(())

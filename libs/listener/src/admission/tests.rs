@@ -70,14 +70,14 @@ async fn send(connection: &Arc<Connection>, head: Option<&Envelope>, bytes: usiz
 async fn a_long_body_is_read_only_for_a_caller_that_has_shown_a_credential() {
     let (admission, long) = (admission(), 8 << 20);
     let wrong = Envelope { session: SessionId(8), ..envelope() };
-    let (anonymous, _) = admission.connection();
+    let (anonymous, _) = admission.connection(None);
     assert_eq!(send(&anonymous, None, 1000).await, 1000, "a probe");
     assert_eq!(send(&anonymous, None, long).await, 0);
     assert_eq!(send(&anonymous, Some(&wrong), long).await, 0);
     assert_eq!(send(&anonymous, Some(&envelope()), long).await, long);
     assert_eq!(send(&anonymous, None, long).await, long, "the connection is known");
 
-    let (open, _) = Admission::new(ClusterTokens::default()).connection();
+    let (open, _) = Admission::new(ClusterTokens::default()).connection(None);
     assert_eq!(send(&open, None, long).await, long, "a cluster without a token is on loopback");
 }
 
@@ -106,7 +106,7 @@ fn a_caller_with_too_much_under_way_is_refused_while_others_are_served() {
     const ASKED: usize = 5000;
     let admission = admission();
     let known = |session| {
-        let (connection, _) = admission.connection();
+        let (connection, _) = admission.connection(None);
         connection.shows(CredentialOwner::Session(SessionId(session)));
         connection
     };
@@ -133,7 +133,7 @@ fn a_caller_with_too_much_under_way_is_refused_while_others_are_served() {
 
 #[test]
 fn what_a_metanode_passes_on_first_does_not_limit_what_it_asks_itself() {
-    let (connection, _) = admission().connection();
+    let (connection, _) = admission().connection(None);
     connection.shows(CredentialOwner::Session(SessionId(7)));
     let sender = |head: Option<Envelope>| {
         let mut request = Request::new(Body::empty());
@@ -190,7 +190,7 @@ async fn a_connection_makes_room_only_while_its_caller_is_an_unauthenticated_cal
     let admission = admission();
     for known in [false, true] {
         let tcp = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (connection, end) = admission.connection();
+        let (connection, end) = admission.connection(None);
         if known {
             connection.shows(CredentialOwner::Cluster);
         }
@@ -217,7 +217,7 @@ async fn an_unauthenticated_caller_in_a_crowd_waits_between_its_turns() {
     let tcp = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (mut sender, _) = listener.accept().await.unwrap();
     tokio::spawn(async move { sender.write_all(&vec![0; 2 * stream::TURN_BYTES]).await });
-    let mut stream = ConnectionStream::new(WireStream::Plain(tcp), Bytes::new(), admission.connection());
+    let mut stream = ConnectionStream::new(WireStream::Plain(tcp), Bytes::new(), admission.connection(None));
     let (begun, mut turn) = (Instant::now(), vec![0; stream::TURN_BYTES]);
     admission.0.pace.lock().next_turn(usize::MAX, begun);
     for _ in 0..2 {

@@ -172,6 +172,12 @@ fn a_large_edited_file_is_due_once_it_shrinks() {
 fn the_state_signs_nothing() {
     use fusefs_types::signing::{SignRequest, StoreMethod, StoreRequest};
     let request = StoreRequest { method: StoreMethod::Get, key: "key".into(), query: Vec::new(), headers: Vec::new() };
-    let asked = Box::new(SignRequest { source: "lake".into(), place: String::new(), was_refused: false, request });
+    let asked = Box::new(SignRequest {
+        source: "lake".into(),
+        place: String::new(),
+        was_refused: false,
+        request,
+        upload: None,
+    });
     assert_eq!(Rig::new().read(Read::Sign { asked }), Err(FsError::NotSupported));
 }

@@ -8,7 +8,7 @@ use fusefs_listener::Peers;
 use fusefs_proto::{framed, raft::v1::Hello};
 use fusefs_types::{ClusterId, NodeId, limits};
 use fusefs_wire::{
-    Networking,
+    Networking, OtherToken,
     framed::{CallHandler, CallRefusal, Caller, Message, OpenFault, PendingReply},
 };
 use prost::Message as _;
@@ -47,7 +47,10 @@ pub(super) async fn open(
     hello: Hello,
     patience: Duration,
 ) -> Result<Caller, Unopened> {
-    let stream = networking.connect(addr, patience).await.map_err(|e| Unopened::Away(net_error(e)))?;
+    let stream = networking.connect(addr, patience).await.map_err(|e| {
+        let is_refused = e.get_ref().is_some_and(|inner| inner.is::<OtherToken>());
+        if is_refused { Unopened::Refused } else { Unopened::Away(net_error(e)) }
+    })?;
     let handshake = Message::new(framed::PEER, hello.encoded_len(), |out| framed::put(&hello, out));
     let opening = Caller::open(stream, handshake, limits::GRPC_MESSAGE_BYTES_MAX);
     let Ok(opened) = timeout(patience, opening).await else { return Err(Unopened::Silent) };

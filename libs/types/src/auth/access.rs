@@ -13,7 +13,7 @@ use super::{ACCESS_PREFIX, ClusterToken, hmac_sha256, mount::unhex, same_bytes};
 use crate::{FsError, VolumeId, problems::lasting};
 use bytes::Bytes;
 
-const KEY_LABEL: &[u8] = b"fusefs access token key v1";
+pub(super) const KEY_LABEL: &[u8] = b"fusefs access token key v1";
 const COOKIE_LABEL: &[u8] = b"fusefs page cookie key v1";
 
 /// What a holder of an access token is. `MasterCall::is_for` says which calls that allows.
@@ -127,7 +127,7 @@ impl ClusterToken {
         read(said).filter(|claim| claim.expires_s > now_s).ok_or(refused)
     }
 
-    fn access_mac(&self, said: &str, label: &[u8]) -> [u8; 32] {
+    pub(super) fn access_mac(&self, said: &str, label: &[u8]) -> [u8; 32] {
         hmac_sha256(&hmac_sha256(&self.0, label), said.as_bytes())
     }
 }

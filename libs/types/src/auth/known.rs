@@ -68,6 +68,10 @@ impl ClusterTokens {
     pub fn is_empty(&self) -> bool {
         self.known().is_empty()
     }
+    /// All tokens, the newest first.
+    pub fn all(&self) -> Vec<ClusterToken> {
+        self.known().clone()
+    }
     /// The newest token.
     pub fn newest(&self) -> Option<ClusterToken> {
         self.known().first().cloned()

@@ -55,7 +55,7 @@ impl ClusterToken {
         Ok(MountClaim { volume, generation, node, expires_s })
     }
 
-    fn mount_mac(&self, said: &str) -> [u8; 32] {
+    pub(super) fn mount_mac(&self, said: &str) -> [u8; 32] {
         hmac_sha256(&hmac_sha256(&self.0, KEY_LABEL), said.as_bytes())
     }
 }

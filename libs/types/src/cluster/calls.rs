@@ -246,6 +246,9 @@ master_calls! {
     /// milliseconds. Ok: it has been silent for a whole lease, or the session has ended. InUse: it was alive while the
     /// caller watched. Conflict: neither is known yet.
     ConfirmDead(SessionRequest, u64) { name: "confirm_dead", may: (request, _) => Mount(request.token.attach) }
+    /// Makes the servers refuse plain text from other machines for good, and returns when the living ones do. InUse:
+    /// callers still use it, and the flag is not set. Conflict: a server has `--insecure`.
+    RequireTls(bool) { name: "require_tls", is: Slow }
 }
 
 /// Reply to a request for cluster info.
@@ -343,6 +346,8 @@ pub enum MasterReply {
     Suspended(Vec<SessionId>),
     /// ReportBlockers: those that have ended everywhere, unless a recovery has lost that.
     Ended(Vec<SessionId>),
+    /// Heartbeat, when [`Heartbeat::takes_plain_text`] differs from this.
+    PlainText(bool),
 }
 
 /// A refused master call: errno-shaped code and a sentence that says what to do.

@@ -109,6 +109,8 @@ pub struct Heartbeat {
     pub zone: String,
     /// [`super::suspension_digest`] of the sessions that it refuses; 0 = it does not know suspension.
     pub suspended: u64,
+    /// Whether it accepts plain text from other machines. None: the masters have no say in that.
+    pub takes_plain_text: Option<bool>,
 }
 
 /// A metanode as users see it.

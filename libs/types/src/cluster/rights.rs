@@ -73,6 +73,7 @@ impl MasterCall {
             | MasterCall::ChangeMasters(..)
             | MasterCall::CreateToken(_)
             | MasterCall::ListTokens
+            | MasterCall::RequireTls(_)
             | MasterCall::RevokeToken(_) => ADMIN,
             // `fusefs fsck` looks at objects, and corrects what partitions know of sessions.
             MasterCall::StoreAccess(_) | MasterCall::SourceAccess(..) | MasterCall::AttachSession(..) => ADMIN,

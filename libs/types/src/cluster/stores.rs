@@ -11,9 +11,8 @@ const ASKED_KEYS: &str = "asked-keys";
 /// Entry in the probe of a volume's record, with the cluster that the marker beside its objects names.
 const VOLUME_MARKER: &str = "volume-marker";
 
-/// Entry in the probe of a store that says whether its mounts get signed URLs. Without it, that is undecided.
+/// Entry in the probe of a store with its [`MountAccess`]. Without it, that is undecided.
 const MOUNT_ACCESS: &str = "mount-access";
-const SIGNED_URLS: &str = "signed URLs";
 
 /// Failed check in the reply to a change of a store's address. It names the mounts that have not followed.
 pub const MOUNTS_FOLLOW_CHECK: &str = "mounts-follow";
@@ -25,6 +24,28 @@ pub enum MountKeys {
     Whole,
     /// Per-volume credentials from this STS.
     Sts(StoreSts),
+}
+
+/// How the mounts of a store without an STS reach their objects (PROTOCOL 108).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MountAccess {
+    /// With the keys of the whole store.
+    Keys,
+    /// By URLs that the metanodes sign.
+    Signed,
+    /// The same, but the metanodes make the uploads, since their URLs would not confine a mount.
+    Relayed,
+}
+
+impl MountAccess {
+    /// As the probe stores it.
+    fn detail(self) -> &'static str {
+        match self {
+            MountAccess::Keys => "keys",
+            MountAccess::Signed => "signed URLs",
+            MountAccess::Relayed => "signed URLs, and uploads through the metanodes",
+        }
+    }
 }
 
 /// Kind of an object store.
@@ -167,22 +188,25 @@ impl StoreRecord {
         self.probe.iter().any(|c| c.name == VOLUME_KEYS_CHECK)
     }
 
-    /// Whether mounts get signed URLs in the place of keys. None: that has not been decided.
-    pub fn signing(&self) -> Option<bool> {
-        self.probe.iter().find(|check| check.name == MOUNT_ACCESS).map(|check| check.detail == SIGNED_URLS)
+    /// What mounts get without an STS. None: that has not been decided.
+    pub fn signing(&self) -> Option<MountAccess> {
+        let detail = &self.probe.iter().find(|check| check.name == MOUNT_ACCESS)?.detail;
+        // A method of a later release withholds the keys too.
+        let known = [MountAccess::Keys, MountAccess::Signed].into_iter().find(|access| access.detail() == detail);
+        Some(known.unwrap_or(MountAccess::Relayed))
     }
 
-    /// Whether that is decided, and they do.
+    /// Whether mounts get signed URLs in the place of keys.
     pub fn signs_urls(&self) -> bool {
-        self.signing() == Some(true)
+        self.signing().is_some_and(|access| access != MountAccess::Keys)
     }
 }
 
 /// A probe with this [`StoreRecord::signing`] in the place of its own.
-pub fn with_signing(mut probe: Vec<ProbeCheck>, signing: Option<bool>) -> Vec<ProbeCheck> {
+pub fn with_signing(mut probe: Vec<ProbeCheck>, signing: Option<MountAccess>) -> Vec<ProbeCheck> {
     probe.retain(|check| check.name != MOUNT_ACCESS);
-    probe.extend(signing.map(|is_signed| {
-        let detail = if is_signed { SIGNED_URLS } else { "keys" }.into();
+    probe.extend(signing.map(|access| {
+        let detail = access.detail().into();
         ProbeCheck { name: MOUNT_ACCESS.into(), ok: true, required: false, detail, fault: None }
     }));
     probe

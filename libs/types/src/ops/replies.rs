@@ -246,6 +246,8 @@ pub enum ReadReply {
     Owners(Vec<OwnerQuota>),
     /// sign
     SignedUrl(String),
+    /// sign, with an upload
+    Relayed(crate::signing::RelayOutcome),
     /// Another reply, with a read lease.
     Leased(Box<ReadReply>, ReadLeaseGrant),
 }

@@ -138,8 +138,10 @@ impl MasterKeys {
 }
 
 /// The failed check of a master that would send an encrypted store's keys in plain text.
-pub(crate) fn exposure(settings: &MasterSettings, store: &StoreRecord) -> Option<ProbeCheck> {
+pub(crate) fn exposure(settings: &MasterSettings, is_in_transition: bool, store: &StoreRecord) -> Option<ProbeCheck> {
     let is_local = settings.listen.parse::<SocketAddr>().is_ok_and(|addr| addr.ip().is_loopback());
-    let why = "with --insecure, the keys of an encrypted store cross the network in plain text; require TLS";
-    (settings.insecure && !is_local && store.coding().is_encrypted()).then(|| result(EXPOSURE_CHECK, Err(why.into())))
+    let why = "the keys of an encrypted store could cross the network in plain text; require TLS: drop --insecure, and \
+               run `fusefs tls require`";
+    let takes_plain_text = is_in_transition || (settings.insecure && !is_local);
+    (takes_plain_text && store.coding().is_encrypted()).then(|| result(EXPOSURE_CHECK, Err(why.into())))
 }

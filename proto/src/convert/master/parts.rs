@@ -111,12 +111,14 @@ pub fn heartbeat(h: &Heartbeat) -> pb::Heartbeat {
         disk_used: h.disk_used,
         disk: h.disk.map(|d| pb::DiskSpace { free: d.free, needed: d.needed }),
         replicas: h.replicas.iter().map(replica_report).collect(),
-        faults: h.faults.iter().map(fault).collect(),
+        faults: h.faults.iter().filter(|f| !f.is_of_plain_text()).map(fault).collect(),
+        plain_text_notices: h.faults.iter().filter(|f| f.is_of_plain_text()).map(fault).collect(),
         addresses: h.addresses,
         sessions: h.sessions.iter().map(session_heard).collect(),
         orders: h.orders,
         zone: h.zone.clone(),
         suspended: h.suspended,
+        takes_plain_text: h.takes_plain_text,
     }
 }
 
@@ -132,12 +134,13 @@ pub fn from_heartbeat(h: pb::Heartbeat) -> FsResult<Heartbeat> {
         disk_used: h.disk_used,
         disk: h.disk.map(|d| DiskSpace { free: d.free, needed: d.needed }),
         replicas: list(h.replicas, LIST_MAX, from_replica_report)?,
-        faults: faults(h.faults)?,
+        faults: faults([h.faults, h.plain_text_notices].concat())?,
         addresses: h.addresses,
         sessions: list(h.sessions, LIST_MAX, |s| Ok((session(s.session), from_token(s.token))))?,
         orders: h.orders,
         zone: text(h.zone)?,
         suspended: h.suspended,
+        takes_plain_text: h.takes_plain_text,
     })
 }
 

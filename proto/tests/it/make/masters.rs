@@ -16,7 +16,7 @@ use fusefs_types::{
 
 impl Make {
     pub const MASTER_CALLS: usize = MasterCall::NAMES.len();
-    pub const MASTER_REPLIES: usize = 29;
+    pub const MASTER_REPLIES: usize = 30;
 
     pub fn volume(&mut self) -> VolumeId {
         VolumeId(self.u64())
@@ -72,6 +72,7 @@ impl Make {
             orders: self.u32(),
             zone: self.text(),
             suspended: self.u64(),
+            takes_plain_text: [None, Some(false), Some(true)][self.below(3)],
         }
     }
     pub(super) fn volume_spec(&mut self) -> VolumeSpec {
@@ -181,7 +182,8 @@ impl Make {
             61 => MasterCall::RekeyStore(self.text(), self.text()),
             62 => MasterCall::Sources(self.source_call()),
             63 => MasterCall::SourceAccess(self.volume(), self.text()),
-            64.. => MasterCall::ConfirmDead(self.session_request(), self.u64()),
+            64 => MasterCall::ConfirmDead(self.session_request(), self.u64()),
+            65.. => MasterCall::RequireTls(self.bool()),
             later => self.backup_call(later - 47),
         }
     }
@@ -418,7 +420,8 @@ impl Make {
             24 => MasterReply::Permit(self.permit()),
             26 => MasterReply::Sources(self.some(2, Make::source_status)),
             27 => MasterReply::Suspended(self.some(2, Make::session)),
-            28.. => MasterReply::Ended(self.some(2, Make::session)),
+            28 => MasterReply::Ended(self.some(2, Make::session)),
+            29.. => MasterReply::PlainText(self.bool()),
             _ => MasterReply::Advice(fusefs_types::cluster::RoomAdvice {
                 fills: self.some(3, |m| (m.partition(), fusefs_types::cluster::Fill::ALL[m.below(6)])),
                 targets: self.some(3, |m| fusefs_types::cluster::SpillTarget {

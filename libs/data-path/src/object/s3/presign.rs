@@ -2,7 +2,8 @@
 
 use super::S3Store;
 use crate::object::{
-    StoreError, Timeouts,
+    ObjectStore, PutMode, StoreError, Timeouts,
+    sending::Sending,
     signing::{Presigner, URL_LASTS},
 };
 use async_trait::async_trait;
@@ -19,9 +20,9 @@ use aws_sigv4::{
 };
 use aws_smithy_runtime_api::box_error::BoxError;
 use fusefs_types::{
-    Clock,
+    Clock, StoreFault,
     cluster::{StoreCredentials, StoreRecord},
-    signing::StoreRequest,
+    signing::{RelayOutcome, RelayedUpload, StoreRequest},
 };
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::{
@@ -48,6 +49,8 @@ pub(crate) struct S3Presigner {
     skew_ns: AtomicI64,
     /// The bucket's URL, without a slash at its end.
     bucket: OnceCell<String>,
+    /// For uploads that are relayed.
+    store: OnceCell<S3Store>,
 }
 
 fn query<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<String> {
@@ -73,6 +76,7 @@ impl S3Presigner {
             timeouts,
             skew_ns: 0.into(),
             bucket: OnceCell::new(),
+            store: OnceCell::new(),
         }
     }
 
@@ -109,6 +113,22 @@ impl S3Presigner {
 impl Presigner for S3Presigner {
     async fn sign(&self, request: &StoreRequest) -> Result<String, StoreError> {
         self.try_sign(request).await.map_err(|e| StoreError::Config(format!("the request cannot be signed: {e}")))
+    }
+
+    async fn upload(&self, key: &str, upload: RelayedUpload) -> Option<RelayOutcome> {
+        let put = async {
+            let open = async || S3Store::open(&self.record, &self.keys, Timeouts::default());
+            let mode = if upload.if_absent { PutMode::IfAbsent } else { PutMode::Any };
+            self.store.get_or_try_init(open).await?.put(key, upload.body, mode).await
+        };
+        let (stored, was_repeated) = Arc::<Sending>::default().watch(put).await;
+        let failure = match stored {
+            Ok(()) => None,
+            Err(StoreError::Exists) => return None,
+            Err(StoreError::Broken(why)) => Some((StoreFault::Busy, why)),
+            Err(error) => Some((error.fault(), error.to_string())),
+        };
+        Some(RelayOutcome { failure, was_repeated })
     }
 
     async fn learn_time(&self) {

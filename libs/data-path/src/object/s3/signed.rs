@@ -1,8 +1,9 @@
 //! Sends the SDK's unsigned requests to signed URLs. Everything else about a request stays as it is with keys.
 
 use crate::object::{
-    StoreError,
+    ObjectBody, PutMode, StoreError,
     s3_errors::SESSION_ENDED,
+    sending::Sending,
     signing::{URL_LASTS, UrlSource},
 };
 use aws_sdk_s3::config::RuntimeComponents;
@@ -14,13 +15,21 @@ use aws_smithy_runtime_api::client::{
     result::ConnectorError,
 };
 use fusefs_types::{
-    cluster::StoreRecord,
-    signing::{SignRequest, StoreMethod, StoreRequest},
+    StoreFault,
+    cluster::{MountAccess, StoreRecord},
+    signing::{RelayedUpload, SignRequest, StoreMethod, StoreRequest},
 };
 use lru::LruCache;
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
-use std::{fmt, num::NonZeroUsize, sync::Arc};
+use std::{
+    fmt,
+    num::NonZeroUsize,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
 use tokio::time::Instant;
 
 /// The endpoint of the SDK's requests, which are in path style. It is replaced before they are sent.
@@ -39,6 +48,8 @@ pub(crate) struct SignedUrls {
     /// How the SDK's URLs begin.
     bucket: String,
     kept: Mutex<LruCache<StoreRequest, (String, Instant)>>,
+    /// The store's record says so, or an upload has got no URL.
+    relays: AtomicBool,
 }
 
 impl fmt::Debug for SignedUrls {
@@ -52,7 +63,34 @@ impl SignedUrls {
     pub(crate) fn new(record: &StoreRecord, source: &str, from: Arc<dyn UrlSource>) -> Arc<SignedUrls> {
         let (source, place) = (source.to_owned(), record.place_tag());
         let (bucket, kept) = (format!("{PLACEHOLDER}/{}", record.bucket), Mutex::new(LruCache::new(KEPT_MAX)));
-        Arc::new(SignedUrls { from, source, place, bucket, kept })
+        let relays = (record.signing() == Some(MountAccess::Relayed)).into();
+        Arc::new(SignedUrls { from, source, place, bucket, kept, relays })
+    }
+
+    /// Whether uploads must go through [`SignedUrls::relay`].
+    pub(super) fn relays(&self) -> bool {
+        self.relays.load(Relaxed)
+    }
+
+    /// Has a metanode make an upload. A refused one is sent once more, since the store's keys may have been replaced.
+    pub(super) async fn relay(&self, key: &str, body: ObjectBody, mode: PutMode) -> Result<(), StoreError> {
+        let request =
+            StoreRequest { method: StoreMethod::Put, key: key.into(), query: Vec::new(), headers: Vec::new() };
+        let upload = Some(RelayedUpload { body: body.join(), if_absent: mode == PutMode::IfAbsent });
+        let attempt = async |was_refused| {
+            let (source, place) = (self.source.clone(), self.place.clone());
+            let asked = SignRequest { source, place, was_refused, request: request.clone(), upload: upload.clone() };
+            let outcome = self.from.relay(asked).await?;
+            if outcome.was_repeated {
+                Sending::current().goes_twice();
+            }
+            Ok::<_, StoreError>(outcome.failure)
+        };
+        let failure = match attempt(false).await? {
+            Some((StoreFault::Denied, _)) => attempt(true).await?,
+            failure => failure,
+        };
+        failure.map_or(Ok(()), |(fault, text)| Err(relayed_error(fault, format!("a metanode reports: {text}"))))
     }
 
     /// A client that sends through `inner`.
@@ -80,7 +118,11 @@ impl SignedUrls {
             return Ok(url.clone());
         }
         let (source, place, asked) = (self.source.clone(), self.place.clone(), Instant::now());
-        let url = self.from.url(SignRequest { source, place, was_refused, request: request.clone() }).await?;
+        let sign = SignRequest { source, place, was_refused, request: request.clone(), upload: None };
+        let Some(url) = self.from.url(sign).await? else {
+            self.relays.store(true, Relaxed);
+            return Err(StoreError::Denied("uploads are relayed".into()));
+        };
         if request.method.reads() {
             self.kept.lock().put(request.clone(), (url.clone(), asked));
         }
@@ -110,6 +152,19 @@ impl SignedUrls {
                 _ => return Ok(response),
             }
         }
+    }
+}
+
+fn relayed_error(fault: StoreFault, text: String) -> StoreError {
+    match fault {
+        StoreFault::NoBucket => StoreError::NoBucket(text),
+        StoreFault::Denied => StoreError::Denied(text),
+        StoreFault::Unreachable => StoreError::Unreachable(text),
+        StoreFault::Busy => StoreError::Busy(text),
+        StoreFault::TimedOut => StoreError::TimedOut(text),
+        StoreFault::WrongRegion => StoreError::WrongRegion(text),
+        StoreFault::Full => StoreError::Full(text),
+        _ => StoreError::Refused(text),
     }
 }
 

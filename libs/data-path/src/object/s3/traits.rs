@@ -10,16 +10,10 @@ use std::{ops::Range, sync::atomic::Ordering, time::Duration};
 /// Bytes per second of an upload that is only slow. One that takes longer may have met a dead connection.
 const UPLOAD_SLOW: u64 = 256 << 10;
 
-#[async_trait]
-impl ObjectStore for S3Store {
-    async fn put(&self, key: &str, body: Bytes, mode: PutMode) -> Result<(), StoreError> {
-        self.put_parts(key, body.into(), mode).await
-    }
-
+impl S3Store {
     /// A write without a response, while no upload moves, is sent again over new connections while the first goes on.
     /// Whichever is stored first counts: the bytes are the same.
-    async fn put_parts(&self, key: &str, body: ObjectBody, mode: PutMode) -> Result<(), StoreError> {
-        check_key(key)?;
+    async fn put_directly(&self, key: &str, body: ObjectBody, mode: PutMode) -> Result<(), StoreError> {
         let line = self.line();
         let mut late = self.silence + Duration::from_millis(body.len() * 1000 / UPLOAD_SLOW);
         let first = self.put_over(&line, key, body.clone(), mode);
@@ -59,6 +53,25 @@ impl ObjectStore for S3Store {
             if let Ok(done) = tokio::time::timeout(self.silence, &mut first).await {
                 return self.settled(key, &body, done).await;
             }
+        }
+    }
+}
+
+#[async_trait]
+impl ObjectStore for S3Store {
+    async fn put(&self, key: &str, body: Bytes, mode: PutMode) -> Result<(), StoreError> {
+        self.put_parts(key, body.into(), mode).await
+    }
+
+    async fn put_parts(&self, key: &str, body: ObjectBody, mode: PutMode) -> Result<(), StoreError> {
+        check_key(key)?;
+        let relay = || self.urls.as_ref().filter(|urls| urls.relays());
+        if let Some(urls) = relay() {
+            return urls.relay(key, body, mode).await;
+        }
+        match (self.put_directly(key, body.clone(), mode).await, relay()) {
+            (Err(StoreError::Denied(_)), Some(urls)) => urls.relay(key, body, mode).await,
+            (done, _) => done,
         }
     }
 

@@ -8,8 +8,8 @@ use crate::object::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use fusefs_types::{
-    cluster::{StoreCredentials, StoreRecord},
-    signing::SignRequest,
+    cluster::{MountAccess, StoreCredentials, StoreRecord},
+    signing::{RelayOutcome, SignRequest},
 };
 use std::{sync::Arc, time::Duration};
 
@@ -23,9 +23,13 @@ struct OwnUrls(Arc<dyn Presigner>);
 
 #[async_trait]
 impl UrlSource for OwnUrls {
-    async fn url(&self, mut asked: SignRequest) -> Result<String, StoreError> {
+    async fn url(&self, mut asked: SignRequest) -> Result<Option<String>, StoreError> {
         asked.request.headers.retain(|(name, _)| name != COPY_SOURCE);
-        self.0.sign(&asked.request).await
+        self.0.sign(&asked.request).await.map(Some)
+    }
+
+    async fn relay(&self, _: SignRequest) -> Result<RelayOutcome, StoreError> {
+        Err(StoreError::Config("a probe tries the URLs of uploads".into()))
     }
 }
 
@@ -35,8 +39,9 @@ pub(crate) async fn check(
     presigner: Arc<dyn Presigner>,
     timeouts: Timeouts,
     nonce: u64,
-) -> Result<(), StoreError> {
-    let urls = SignedUrls::new(record, "", Arc::new(OwnUrls(presigner.clone())));
+) -> Result<MountAccess, StoreError> {
+    let urls =
+        SignedUrls::new(&StoreRecord { probe: Vec::new(), ..record.clone() }, "", Arc::new(OwnUrls(presigner.clone())));
     let store = S3Store::connect(record, &keys.clone().without_secret(), timeouts, Some(urls), false)?;
     let objects =
         ["a", "b"].map(|name| join_prefix(&record.prefix, &format!("fusefs-probe/{nonce:016x}/signed/{name}")));
@@ -47,10 +52,10 @@ pub(crate) async fn check(
     let late = |_| Err(StoreError::TimedOut(format!("{} s", CHECK_MAX.as_secs())));
     let checked = tokio::time::timeout(CHECK_MAX, check).await.unwrap_or_else(late);
     let deleted = S3Store::open(record, keys, timeouts)?.delete(&objects).await;
-    checked.and(deleted)
+    checked.and_then(|access| deleted.map(|()| access))
 }
 
-async fn try_urls(store: &S3Store, [original, copy]: &[String; 2]) -> Result<(), StoreError> {
+async fn try_urls(store: &S3Store, [original, copy]: &[String; 2]) -> Result<MountAccess, StoreError> {
     store.put(original, BODY, PutMode::Any).await?;
     if store.get(original, Some(1..3)).await? != BODY[1..3] {
         return Err(StoreError::Refused("a signed URL reads other bytes than were written".into()));
@@ -65,10 +70,8 @@ async fn try_urls(store: &S3Store, [original, copy]: &[String; 2]) -> Result<(),
         _ => {}
     }
     match store.get(copy, None).await {
-        Ok(found) if found == BODY => {
-            Err(StoreError::Refused(format!("it obeys an unsigned {COPY_SOURCE}, so an upload could read any object")))
-        }
-        Ok(_) | Err(StoreError::NotFound) => Ok(()),
+        Ok(found) if found == BODY => Ok(MountAccess::Relayed),
+        Ok(_) | Err(StoreError::NotFound) => Ok(MountAccess::Signed),
         Err(error) => Err(error),
     }
 }
