@@ -65,13 +65,6 @@ app.kubernetes.io/part-of: fusefs
 {{- if or (include "fusefs.mastersCheckNodes" .) (eq (include "fusefs.caPublisher" .) "master") }}true{{ end }}
 {{- end }}
 
-{{/* Helm 4 waits until all pods of a DaemonSet are updated, which those of the keeper never are by themselves. */}}
-{{- define "fusefs.keeperImage" -}}
-{{- $running := lookup "apps/v1" "DaemonSet" .Release.Namespace (printf "%s-keeper" (include "fusefs.fullname" .)) }}
-{{- if and $running (not .Values.keeper.upgrade) }}{{ (first $running.spec.template.spec.containers).image }}
-{{- else }}{{ include "fusefs.image" . }}{{ end }}
-{{- end }}
-
 {{/* Whether plain text is wanted. */}}
 {{- define "fusefs.insecureEnv" -}}
 {{- if has .Values.tls.mode (list "plain" "optional") }}

@@ -2,6 +2,10 @@
 {{- $full := include "fusefs.fullname" . }}
 {{- $v := .Values.keeper }}
 {{- $ids := dict "root" $ "component" "keeper" }}
+{{- /* Helm 4 waits until all pods are updated, which these never are by themselves. So what a release changes is kept. */}}
+{{- $running := and (not $v.upgrade) (lookup "apps/v1" "DaemonSet" .Release.Namespace (printf "%s-keeper" $full)) }}
+{{- $image := include "fusefs.image" . }}
+{{- with $running }}{{ $image = (first .spec.template.spec.containers).image }}{{ end }}
 # Holds a copy of every mount of the node. It has no rights, and uses the network only to vouch for them while the node plugin is down.
 apiVersion: apps/v1
 kind: DaemonSet
@@ -26,6 +30,9 @@ spec:
       serviceAccountName: {{ include "fusefs.hostAccount" . }}
       automountServiceAccountToken: false
       enableServiceLinks: false
+      {{- with $running }}
+      dnsPolicy: {{ .spec.template.spec.dnsPolicy }}
+      {{- end }}
       terminationGracePeriodSeconds: 5
       {{- include "fusefs.pullSecrets" . | nindent 6 }}
       {{- include "fusefs.placement" .Values.nodes | nindent 6 }}
@@ -41,7 +48,7 @@ spec:
         {{- include "fusefs.seLinuxOptions" . | nindent 8 }}
       containers:
         - name: keeper
-          image: {{ include "fusefs.keeperImage" . | quote }}
+          image: {{ $image | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [node-keeper, "--socket={{ .Values.nodeStatePath }}/keeper/keeper.sock"]
           env:
