@@ -62,7 +62,7 @@ impl TokenCa {
         pbkdf2::derive(PBKDF2_HMAC_SHA256, iterations(&token), SALT, &token, &mut seed);
         seed[0] >>= 1; // below the order of the group
         let secret = SigningKey::from_slice(&seed).map_err(failed)?;
-        let key = CaKey { public: secret.verifying_key().to_encoded_point(false).to_bytes(), secret };
+        let key = CaKey { public: secret.verifying_key().to_encoded_point(false).as_bytes().into(), secret };
         let fingerprint = hex::encode(&digest(&SHA256, &key.public).as_ref()[..8]);
         let mut params = timeless(&format!("fusefs CA {fingerprint}"), &[])?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
