@@ -73,5 +73,6 @@ chart upgrade --set log.filter=warn
 workers_go_on
 claim later; idle_pod later later
 eventually status_says 'no problems'
-! status_says 'plain text' || die "plain text is back: $(fusefs status)"
+said=$(fusefs status)
+! grep -q 'plain text' <<<"$said" || die "plain text is back: $said"
 say "no call failed in $(kubectl logs first | wc -l) and $(kubectl logs second | wc -l) rounds"
